@@ -77,7 +77,8 @@ async def _log_in_through_jumps(login: Login, access: Access) -> asyncssh.SSHCli
             if tunnel is not None:
                 tunnel.abort()
             raise
-        connection.set_tunnel(tunnel)  # so that it is closed with this connection
+        if tunnel is not None:  # Otherwise the connection keeps its ProxyCommand's process as its tunnel.
+            connection.set_tunnel(tunnel)  # so that it is closed with this connection
     assert connection is not None
     return connection
 

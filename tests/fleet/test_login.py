@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from ringraft.fleet.fanout import Result
@@ -158,6 +159,13 @@ async def test_the_error_quotes_a_login_shell_that_exits_early(enter):
 )
 async def test_the_ssh_configuration_is_applied_as_by_openssh(enter, config, host):
     await enter(config, host=host)
+
+
+async def test_a_proxy_command_has_ended_when_the_connection_is_closed(enter, tmp_path):
+    jump = "ssh -F none -i {home}/id -o UserKnownHostsFile={home}/known_hosts -p {port} -W 127.0.0.1:{port} 127.0.0.1"
+    proxy = f"ProxyCommand sh -c 'echo $$ >{tmp_path}/pid; exec {jump}'\n"
+    await enter(proxy + "Port {port}\nIdentityFile {home}/id\n")
+    assert not psutil.pid_exists(int((tmp_path / "pid").read_text()))
 
 
 async def test_the_host_entry_overrides_the_ssh_configuration(enter, server):
