@@ -54,6 +54,8 @@ class Booted(Machines):
         run("mount", "-t", "overlay", "overlay", "-o", layers, str(root))
         (root / "root" / ".ssh").mkdir(exist_ok=True)
         (root / "root" / ".ssh" / "authorized_keys").write_bytes(self.key.with_suffix(".pub").read_bytes())
+        # The local one may take a lock file, as pyenv's does. The overlay can keep showing another test's lock.
+        (root / "root" / ".bashrc").unlink(missing_ok=True)
         key = root / "etc" / "ssh" / "fleet_key"
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key))
         (root / "etc" / "ssh" / "sshd_config").write_text(
