@@ -31,6 +31,8 @@ TIMEOUT_S: Final = 10.0
 """Default deadline of a call, including retries."""
 TRY_S: Final = 3.0
 """Timeout for one address while others remain to be tried. A paused node delays a call by at most this."""
+LAST_TRY_S: Final = 0.1
+"""The least time that a backoff must leave. A try without time would replace the last error with an unknown outcome."""
 ANSWER_MARGIN_S: Final = 0.25
 """The node's timeout is shorter than the client's by this margin, so that the node's error arrives in time."""
 NODE_TIMEOUT_MAX_S: Final = 30.0
@@ -244,7 +246,7 @@ class Client:
             tries += 1
             hint = self._hint(failure, target)
             pause_s = self._pause_s(failure, tries, alone) if hint is None else 0.0
-            if now_s() + pause_s >= end_s:
+            if now_s() + pause_s + (LAST_TRY_S if pause_s else 0.0) >= end_s:
                 if unknown:
                     failure.outcome = "unknown"
                 raise failure

@@ -96,12 +96,29 @@ async def test_outcome_stays_unknown_when_an_earlier_try_was_unknown() -> None:
     answers = [problem(504, "commit_unknown", outcome="unknown")]
 
     async def handler(request: web.Request) -> web.StreamResponse:
-        return answers.pop() if answers else problem(503, "no_leader")
+        last = problem(503, "no_leader")
+        last.headers["Retry-After"] = "60"
+        return answers.pop() if answers else last
 
     async with serving(handler) as address, Client([address]) as client:
         with pytest.raises(ApiError) as caught:
-            await client.post("/work/add", {}, deadline_s=0.3)
+            await client.post("/work/add", {}, deadline_s=30)
     assert (caught.value.code, caught.value.outcome) == ("no_leader", "unknown")
+
+
+async def test_no_try_begins_when_the_backoff_leaves_it_no_time() -> None:
+    answers = [web.json_response({}), problem(503, "no_leader")]
+    answers[1].headers["Retry-After"] = "2"
+
+    async def handler(request: web.Request) -> web.StreamResponse:
+        return answers.pop()
+
+    rng = random.Random()
+    rng.random = lambda: 0.0
+    async with serving(handler) as address, Client([address], rng=rng) as client:
+        with pytest.raises(ApiError) as caught:
+            await client.post("/work/add", {}, deadline_s=2.1)
+    assert (caught.value.code, caught.value.outcome) == ("no_leader", "not_applied")
 
 
 async def test_a_refused_connection_has_the_outcome_not_applied(free_address: str) -> None:
