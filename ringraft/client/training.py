@@ -27,6 +27,16 @@ class Games(Subject):
         """A game's players, stages, agents and parameters."""
         return await self._get(f"/games/{part(name)}")
 
+    async def versions(self, name: str) -> list[training.GameVersion]:
+        """A game's current version and those that can be restored, newest first."""
+        return await self._items(f"/games/{part(name)}/versions")
+
+    async def restore(
+        self, name: str, version: int, *, dry_run: bool = False, key: str | None = None
+    ) -> training.GameRestored:
+        """Make an earlier version the current one. Running loops and campaigns use it at once."""
+        return await self._write(f"/games/{part(name)}/restore", {"version": version, "dry_run": dry_run}, key)
+
     async def remove(self, name: str, *, key: str | None = None) -> training.GameRemoved:
         """Its queued items still run, and its models are kept."""
         return await self._write(f"/games/{part(name)}/remove", {}, key)

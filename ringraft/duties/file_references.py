@@ -158,6 +158,8 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
         yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state))
     for name, game in list(tables.games.items()):
         yield Reference(BUNDLE, f"the code of the game {name}", _hex((game.bundle,)))
+    for name, history in list(tables.game_histories.items()):
+        yield Reference(BUNDLE, f"an earlier version of the game {name}", _hex(one.bundle for one in history.kept))
     for tally in list(tables.tallies.values()):
         yield _possible(_hex(tally.files))
     for campaign in list(tables.campaigns.values()):

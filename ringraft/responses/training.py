@@ -145,6 +145,27 @@ class Game(TypedDict):
     added_by: str | None
 
 
+class GameVersion(TypedDict):
+    version: int
+    bundle: str
+    added_at: Time | None
+    added_by: str
+    is_current: bool
+
+
+class GameRestored(TypedDict):
+    status: Literal["restored", "current"]
+    """``current`` if it already was the current version."""
+    name: str
+    version: int
+    bundle: str
+    replaced: int
+    """The version that was current before."""
+    loops: list[str]
+    """The game's unfinished loops, whose items run this version from now on."""
+    dry_run: bool
+
+
 class GameRemoved(TypedDict):
     status: Literal["removed"]
     name: str

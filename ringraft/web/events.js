@@ -67,6 +67,7 @@ const SENTENCES = {
   TOKEN_CREATED: ["gray", (d) => `The ${d.role} token ${d.token_id} was created${by(d)}`],
   TOKEN_REVOKED: ["amber", (d) => `The token ${d.token_id} was revoked${by(d)}`],
   GAME_ADDED: ["blue", (d) => `Version ${d.version} of the game ${d.name} was added${by(d)}`],
+  GAME_RESTORED: ["amber", (d) => `Version ${d.version} of the game ${d.name} was restored${by(d)}`],
   GAME_REMOVED: ["amber", (d) => `The game ${d.name} was removed${by(d)}`],
   MODEL_PROMOTED: [
     "green",

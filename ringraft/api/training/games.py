@@ -1,4 +1,4 @@
-"""Routes that register, list and remove games."""
+"""Routes that register, list and remove games, and restore their earlier versions."""
 
 from __future__ import annotations
 
@@ -11,31 +11,38 @@ from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb, requirements
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem
+from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
-from ringraft.base.schema import ID, Checker, Field, Object
+from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
 from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.responses.parts import Page
-from ringraft.responses.training import Game, GameAdded, GameRemoved
-from ringraft.state.commands import AddGame, Op, RemoveGame
-from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
+from ringraft.responses.parts import Items, Page
+from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
+from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
+from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import has_games
-from ringraft.state.training.games import with_game
+from ringraft.state.training.decide.game import VERSIONS_KEPT, restoring
+from ringraft.state.training.games import versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
 
 ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True)})
 NAMED = {"name": Field(ID, "The game.")}
+RESTORE = Object(
+    {
+        "version": Field(Integer(1), "One of the game's kept versions.", required=True),
+        "dry_run": Field(Boolean(), "Say what would change, and change nothing."),
+    }
+)
 
 
 def _remove(body: Body, principal: Principal) -> Op:
@@ -43,6 +50,7 @@ def _remove(body: Body, principal: Principal) -> Op:
 
 
 ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
+RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(RESTORE))
 REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
 
 
@@ -58,10 +66,10 @@ async def add(call: Call) -> GameAdded:
             raise Problem("forbidden", why)
     await at_leader(call)
     game = await _manifest(call, sha256)
+    is_new = game.name not in call.node.replica.machine.tables.games
     op = _registration(game, sha256, call.principal)
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
-    is_new = (added["status"], added["version"]) == ("added", 1)
     warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else [])
     return {**added, "bundle": sha256, "warnings": warnings}
 
@@ -144,6 +152,35 @@ async def remove(call: Call) -> GameRemoved:
     return cast(GameRemoved, await commit_verb(call, REMOVED, {"name": call.params["name"]}))
 
 
+async def restore(call: Call) -> GameRestored:
+    """Make a kept version the current one."""
+    name = call.params["name"]
+    op = RestoreGame(name, call.body["version"], call.principal.name)
+    if not call.body.get("dry_run"):
+        return cast(GameRestored, await commit(call, call.command(RESTORED, op, {**call.body, "name": name}), RESTORED))
+    await at_leader(call, Consistency.LINEARIZABLE)
+    found = restoring(call.node.replica.machine.tables, op)
+    if isinstance(found, Rejected):
+        raise problem_from_rejection(found)
+    return {**found, "dry_run": True}
+
+
+async def versions(call: Call) -> Items[GameVersion]:
+    """The current and the kept versions of a game, newest first. A built-in game has none."""
+    tables, current = call.node.replica.machine.tables, (await game(call))["version"]
+    rows: list[GameVersion] = [
+        {
+            "version": one.version,
+            "bundle": one.bundle.hex(),
+            "added_at": rfc3339(one.added_wall_ms),
+            "added_by": one.by,
+            "is_current": one.version == current,
+        }
+        for one in sorted(versions_of(tables, call.params["name"]), key=lambda one: -one.version)
+    ]
+    return {"items": rows}
+
+
 async def games(call: Call) -> Page[Game]:
     """A page of the registered and the built-in games."""
     tables = call.node.replica.machine.tables
@@ -195,6 +232,15 @@ def routes() -> list[Route]:
         Route("GET", "/games/{name}", game, (Role.READER,), "Get a game", "training",
               answers=[Answer(200, "The game. A registered game shadows a built-in one with the same name.", Game)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
+        Route("GET", "/games/{name}/versions", versions, (Role.READER,), "List a game's versions", "training",
+              answers=[Answer(200, "Newest first. A built-in game has none.", Items[GameVersion])],
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
+              doc=f"Besides the current version, the {VERSIONS_KEPT} that were replaced last are kept."),
+        Route("POST", "/games/{name}/restore", restore, (Role.DEVELOPER,), "Restore a version of a game", "training",
+              answers=[Answer(200, "The version is the current one, under its own number.", GameRestored)],
+              problems=("not_found", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
+              body=RESTORE, body_example={"version": 1},
+              doc="New items use it, and so do the waiting items of loops and campaigns. Running attempts go on."),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
               answers=[Answer(200, "The game was removed. Its existing items still run.", GameRemoved)],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,

@@ -1,4 +1,4 @@
-"""``ringraft game add | list | show | remove``: the games registered in a cluster."""
+"""``ringraft game add | list | show | versions | restore | remove``: the games registered in a cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo_err, plural, printed, render, transfer_bar
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
+from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
+from ringraft.cli.training.agents import short_agent
 from ringraft.client.training import Games
 
 if TYPE_CHECKING:
@@ -32,6 +33,17 @@ GAMES: Final = Rows(
         "+AGENTS": lambda row: ",".join(row["agents"]),
         "+BUNDLE": "bundle",
     },
+)
+VERSIONS: Final = Rows(
+    "items",
+    {
+        "VERSION#": "version",
+        "!CURRENT": "is_current",
+        "ADDED": lambda row: ago(row["added_at"]),
+        "BY": "added_by",
+        "CODE": lambda row: short_agent(row["bundle"]),
+    },
+    empty="a built-in game has no versions",
 )
 
 
@@ -95,13 +107,36 @@ async def _own_first(games: Games) -> Answer:
     return {"items": sorted(await games.all(), key=lambda row: row["bundle"] is None)}
 
 
-NAME = click.argument("name")
+def _restored(done: Answer) -> str:
+    game = f"{done['name']} version {done['version']}"
+    if done["status"] == "current":
+        return f"{game} is already the current one"
+    loops = f", also in {', '.join(done['loops'])}" if done["loops"] else ""
+    if done["dry_run"]:
+        return f"{game} would replace version {done['replaced']}{loops}; nothing was changed"
+    undo = (
+        f"to undo what that version did, see ringraft model rollback and dataset exclude --version {done['replaced']}"
+    )
+    return f"{game} replaces version {done['replaced']}{loops}\n{undo}"
+
+
+NAME = click.argument("name", metavar="GAME")
+RESTORE = (
+    NAME,
+    click.argument("version", type=click.IntRange(1)),
+    click.option("--dry-run", is_flag=True, help="Say what would change, and change nothing."),
+)
 commands = Commands(Games)
 COMMANDS: Final = (
     add,
     commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
     commands.read("show", Games.get, "Show a game's players, stages, agents and parameters.", fields_and(),
                   example="game show nim", options=[NAME]),
+    commands.read("versions", listed(Games.versions, is_paged=False), "List the versions of a game that are kept.",
+                  VERSIONS, example="game versions nim", options=[NAME]),
+    commands.write("restore", Games.restore, "Make an earlier version of a game the current one.\n\nLoops and "
+                   "campaigns use it for every item that has not started. Requires the developer role.", _restored,
+                   example="game restore nim 3", options=RESTORE),
     commands.write("remove", Games.remove, "Remove a registered game.\n\nIts queued items still run, and its models "
                    "are kept.", "{name} removed", example="game remove nim", options=[NAME]),
 )  # fmt: skip

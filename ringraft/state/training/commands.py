@@ -212,3 +212,12 @@ class RemoveGame(Op):
 
     name: str
     by: str = ""
+
+
+@command("restore_game", since=8, is_keyed=True)
+class RestoreGame(Op):
+    """Make a kept version of a game the current one. Result: ``{status: restored|current, name, version, ...}``."""
+
+    name: str
+    version: int
+    by: str = ""

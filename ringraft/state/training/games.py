@@ -18,6 +18,7 @@ from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.queue.records import Item, NodeRecord, ShapeKey, StateKey, needs_code, overlap, state_needed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAMES_RELEASES, offer_of
 from ringraft.state.training.datasets import without_window
+from ringraft.state.training.loops import loop_of
 from ringraft.state.training.records import GameRecord, Offers, TrainingTables
 
 GAMES_SINCE = 6
@@ -52,6 +53,12 @@ def game_name(class_key: str) -> str:
 def game_of(tables: TrainingTables, work_type: str, class_key: str) -> GameRecord | None:
     """The registered game whose code runs items of this work type and variant, or None."""
     return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
+
+
+def versions_of(tables: TrainingTables, name: str) -> tuple[GameRecord, ...]:
+    """A registered game's kept versions, and last its current one."""
+    game, history = tables.games.get(name), tables.game_histories.get(name)
+    return () if game is None else (*(history.kept if history else ()), game)
 
 
 def anchor_of(tables: TrainingTables, class_key: str) -> str | None:
@@ -178,10 +185,26 @@ def with_game(tables: TrainingTables, new: NewItem) -> NewItem:
 def with_late_game(tables: TrainingTables, item: Item) -> Item:
     """The item to grant. If it was added before its game was registered, it is bound to the current version now."""
     spec = item.spec
-    if not tables.games or spec.new.game is not None or (new := with_game(tables, spec.new)) is spec.new:
+    if spec.new.game is not None:
+        return _with_restored_game(tables, item, spec.new.game[0])
+    if not tables.games or (new := with_game(tables, spec.new)) is spec.new:
         return item
     new = replace(new, max_attempts=max(new.max_attempts, item.attempt + 1))
     return item._replace(spec=replace(spec, new=new))
+
+
+def _with_restored_game(tables: TrainingTables, item: Item, name: str) -> Item:
+    """A loop's or a campaign's item that is older than its game's last restore runs the current code.
+
+    It keeps its requirements, and so its place in the queue. A training that would gain or lose a state stays as it is.
+    """
+    game, spec = tables.games.get(name), item.spec
+    if game is None or game.restored_wall_ms is None or spec.created_wall_ms > game.restored_wall_ms:
+        return item
+    is_same_kind = spec.new.work_type != TRAINING or spec.new.has_state == game.has_state
+    if not is_same_kind or (spec.minted is None and loop_of(tables, item) is None):
+        return item
+    return item._replace(spec=replace(spec, new=replace(spec.new, game=(name, game.version, game.bundle))))
 
 
 def requirements_of(tables: TrainingTables, shape: ShapeKey) -> bytes:

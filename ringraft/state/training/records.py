@@ -381,6 +381,20 @@ class GameRecord(Stored):
     """Whether workers of release 0.2 cannot read its game.yaml."""
     has_directory_models: Annotated[bool, Since(7)] = False
     """Whether a training of any version left a directory as its model, which those workers cannot unpack."""
+    restored_wall_ms: Annotated[int | None, Since(8)] = None
+    """When an earlier version was last restored. The items that loops and campaigns had then follow the game."""
+
+
+@stored("game_history", key=lambda one: one.name, since=8)
+class GameHistoryRecord(Stored):
+    """The other versions of a game. It outlives the game, so that a version's number never names other code."""
+
+    name: str
+    newest: int
+    """The highest version so far."""
+    kept: tuple[GameRecord, ...]
+    """The versions that can be restored, in the order in which they were replaced."""
+    changed_wall_ms: int
 
 
 @stored("pin", key=lambda one: one.sha256, since=5)
@@ -421,6 +435,7 @@ class Offers(NamedTuple):
 
 class TrainingTables(ScheduleTables):
     games: dict[str, GameRecord]
+    game_histories: dict[str, GameHistoryRecord]
     configs: dict[str, ConfigRecord]
     lineages: dict[str, LineageRecord]
     pins: dict[bytes, PinRecord]

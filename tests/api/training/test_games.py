@@ -99,6 +99,22 @@ async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audi
     ]
 
 
+async def test_an_earlier_version_is_listed_and_restored_for_a_running_loop(cluster, api, tmp_path):
+    bundles = [await upload(cluster.nodes["n1"], tmp_path, players=players) for players in (2, "[2, 3]")]
+    for body in bundles:
+        await api.post("/games", body)
+    loop = (await api.post("/loop/start", {"board_type": "mine", "endless": True}))[1]["id"]
+    for dry_run, current in ((True, 2), (False, 1)):
+        _, done, _ = await api.post("/games/mine/restore", {"version": 1, "dry_run": dry_run})
+        assert [done[key] for key in ("status", "replaced", "loops", "dry_run")] == ["restored", 2, [loop], dry_run]
+        rows = (await api.get("/games/mine/versions"))[1]["items"]
+        assert [(row["version"], row["is_current"]) for row in rows] == [(2, current == 2), (1, current == 1)]
+    assert (await api.get("/games/mine"))[1]["players"] == [2]
+    assert "POST /games/mine/restore" in str((await api.get("/admin/audit"))[1])
+    assert (await api.post("/games/mine/restore", {"version": 3, "dry_run": True}))[0] == 404
+    assert (await api.get("/games/hex8/versions"))[1] == {"items": []}
+
+
 async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
     await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
     _, started, _ = await api.post("/loop/start", {"board_type": "mine", "simulations": 7})

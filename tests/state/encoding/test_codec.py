@@ -179,6 +179,11 @@ EVERY_OP_SINCE_7 = (
 )
 """The commands that version 7 introduced or gave a new field."""
 
+EVERY_OP_SINCE_8 = (
+    ops.RestoreGame("nim", 1, "dev"),
+)  # fmt: skip
+"""The commands that version 8 introduced or gave a new field."""
+
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
     batch = tuple(Command(op, Key("p", "k", bytes(range(32)))) for op in kinds)
@@ -194,7 +199,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 
 def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
-    every += EVERY_OP_SINCE_7
+    every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8
     assert {type(op) for op in every} == set(OPS.values())
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
     assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)
@@ -384,6 +389,12 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
     assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
 
 
+LOG_SINCE_8 = (
+    ops.AddGame("go", b"\x01" * 32, ("random",), (), b"\x80"),
+    ops.AddGame("go", b"\x02" * 32, ("random",), (), b"\x80"),
+)
+
+
 def every_record_since_7(version: int) -> StateMachine:
     """``LOG_SINCE_6``, followed by entries that create a loop, notices and a pool. They must not change."""
     machine = every_record(version, LOG_SINCE_6)
@@ -402,7 +413,7 @@ def every_record_since_7(version: int) -> StateMachine:
         ops.MoveMachine("cheap-1", "ended"),
         ops.RentMachine("cheap", "cheap-2", (machine.index + 1, 1), 400_000, "ab13", bytes(32)),
     )
-    batch = tuple(map(Command, (*noticed, *rented)))
+    batch = tuple(map(Command, (*noticed, *rented, *(LOG_SINCE_8 if version >= 8 else ()))))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, batch))
     return machine
 

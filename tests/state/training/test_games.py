@@ -352,6 +352,7 @@ def random_command(rng, machine):
     claim = ops.Claim(node_id, None, pick([1, 3]), None, None, (), pick([None, None, None, *offers]))
     return pick([
         *[ops.Add(new)] * 5, *[claim] * 6, nim(pick([1, 2, 3]), stages), *[ops.RemoveGame("nim")] * 2,
+        ops.RestoreGame("nim", pick([1, 2, 3, 5, 8])),
         ops.RegisterNode(node_id, 1, ("worker",), pick([STAGES, None]), ONE_GPU, (), "", pick(offers)),
         ops.CreateCampaign(order, work_type), ops.EndCampaign(work_type, "enough"),
         ops.Retry(pick(names), None), ops.Cancel(None, "g"), ops.SetPriority(90, pick(names), None),

@@ -1,9 +1,11 @@
-"""Registering and removing games."""
+"""Registering and removing games, and restoring their earlier versions."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
+from ringraft.responses.training import GameRestored
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES
@@ -12,11 +14,14 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import FaultRecord
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.training import commands as ops
-from ringraft.state.training.games import STAGE_TYPES, game_name, game_of
-from ringraft.state.training.records import GameRecord, TrainingTables
+from ringraft.state.training.games import STAGE_TYPES, game_name, game_of, versions_of
+from ringraft.state.training.records import GameHistoryRecord, GameRecord, TrainingTables
 
 GAMES_MAX = 256
 """The most registered games. Each is part of every snapshot."""
+VERSIONS_KEPT = 20
+"""The versions of a game that can be restored: those that were replaced last. Garbage collection keeps their code."""
+VERSIONS_SINCE = 8
 
 
 @decides(ops.AddGame)
@@ -30,17 +35,74 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if known is None and len(tables.games) >= GAMES_MAX:
         return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
-    version = 1 if known is None else known.version + 1
+    version = _newest(tables, op.name) + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
-    has_directory_models = known is not None and known.has_directory_models
-    record = replace(
-        record, has_state=op.has_state, has_new_fields=op.has_new_fields, has_directory_models=has_directory_models
-    )
+    record = replace(record, has_state=op.has_state, has_new_fields=op.has_new_fields)
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),
         events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
-        records={("game", op.name): record, **faults},
+        records={**_as_current(tables, record, at), **faults},
+        key_lifetime=key_lifetime(tables, at),
+    )
+
+
+def _newest(tables: TrainingTables, name: str) -> int:
+    game, history = tables.games.get(name), tables.game_histories.get(name)
+    return max(game.version if game else 0, history.newest if history else 0)
+
+
+def _as_current(tables: TrainingTables, record: GameRecord, at: EntryContext) -> dict[RecordId, Any]:
+    """The changes that make ``record`` its game's current version, and keep the one that it replaces."""
+    name, known = record.name, tables.games.get(record.name)
+    if known is None:
+        return {("game", name): record}
+    restored_wall_ms = record.restored_wall_ms or known.restored_wall_ms
+    record = replace(record, has_directory_models=known.has_directory_models, restored_wall_ms=restored_wall_ms)
+    if tables.version < VERSIONS_SINCE:
+        return {("game", name): record}
+    kept = [replace(one, restored_wall_ms=None) for one in versions_of(tables, name) if one.version != record.version]
+    newest = max(record.version, _newest(tables, name))
+    history = GameHistoryRecord(name, newest, tuple(kept[-VERSIONS_KEPT:]), at.wall_ms)
+    return {("game", name): record, ("game_history", name): history}
+
+
+def restoring(tables: TrainingTables, op: ops.RestoreGame) -> GameRestored | Rejected:
+    """What the command would do."""
+    versions = {one.version: one for one in versions_of(tables, op.name)}
+    if not versions:
+        return Rejected("not_found", f"no game {op.name} is registered")
+    if op.version not in versions:
+        why = "was never added" if not 0 < op.version <= _newest(tables, op.name) else "is no longer kept"
+        known = ", ".join(map(str, sorted(versions)))
+        return Rejected("not_found", f"version {op.version} of {op.name} {why}: choose one of {known}")
+    replaced = tables.games[op.name].version
+    loops = (one for one in tables.loops.values() if not one.has_ended and game_name(one.class_key) == op.name)
+    return {
+        "status": "current" if replaced == op.version else "restored",
+        "name": op.name,
+        "version": op.version,
+        "bundle": versions[op.version].bundle.hex(),
+        "replaced": replaced,
+        "loops": sorted(one.loop_id for one in loops),
+        "dry_run": False,
+    }
+
+
+@decides(ops.RestoreGame)
+def restore(tables: TrainingTables, op: ops.RestoreGame, at: EntryContext) -> Decision | Rejected:
+    answer = restoring(tables, op)
+    if isinstance(answer, Rejected):
+        return answer
+    if answer["status"] == "current":
+        return Decision(Done(dict(answer)), key_lifetime=key_lifetime(tables, at))
+    record = next(one for one in versions_of(tables, op.name) if one.version == op.version)
+    faults, lifted = after_new_version(tables, op.name)
+    data = {"name": op.name, "version": op.version, "replaced": answer["replaced"], "by": op.by}
+    return Decision(
+        Done(dict(answer)),
+        events=[("GAME_RESTORED", data), *lifted],
+        records={**_as_current(tables, replace(record, restored_wall_ms=at.wall_ms), at), **faults},
         key_lifetime=key_lifetime(tables, at),
     )
 
@@ -67,9 +129,18 @@ def remove(tables: TrainingTables, op: ops.RemoveGame, at: EntryContext) -> Deci
     return Decision(
         Done({"status": "removed", "name": op.name}),
         events=[("GAME_REMOVED", {"name": op.name, "by": op.by})],
-        records={("game", op.name): None},
+        records={("game", op.name): None, **_without_versions(tables, op.name, at)},
         key_lifetime=key_lifetime(tables, at),
     )
+
+
+def _without_versions(tables: TrainingTables, name: str, at: EntryContext) -> dict[RecordId, Any]:
+    """Keep only a removed game's highest number, and that only for the ``GAMES_MAX`` games that were removed last."""
+    if tables.version < VERSIONS_SINCE:
+        return {}
+    removed = [(one.changed_wall_ms, key) for key, one in tables.game_histories.items() if key not in tables.games]
+    dropped: dict[RecordId, Any] = {("game_history", min(removed)[1]): None} if len(removed) >= GAMES_MAX else {}
+    return dropped | {("game_history", name): GameHistoryRecord(name, _newest(tables, name), (), at.wall_ms)}
 
 
 def _fault(tables: TrainingTables, op: ops.AddGame) -> str | None:
@@ -92,7 +163,7 @@ def _fault(tables: TrainingTables, op: ops.AddGame) -> str | None:
 def after_new_version(
     tables: TrainingTables, name: str
 ) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
-    """Clear a game's failure counts and quarantines when a new version is registered."""
+    """Clear a game's failure counts and quarantines when another version becomes the current one."""
     keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and game_name(key[1]) == name)
     held = (key for key in keys if is_quarantined(tables, key))
     events: list[PendingEvent] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]

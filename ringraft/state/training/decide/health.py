@@ -39,11 +39,13 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
     if dataset is None or tables.version < HEALTH_SINCE:
         return {}
     result = unpacked_map(end.result)
-    health = _with_inputs(health_of(dataset), item, result.get("unread_inputs"), end.wall_ms)
+    game = None if new.game is None else tables.games.get(new.game[0])
+    current = _version(item) if game is None else game.version
+    health = _with_inputs(health_of(dataset), item, current, result.get("unread_inputs"), end.wall_ms)
     if new.work_type == GAMES and dataset is not before:
         before = before or DatasetRecord(dataset.key, dataset.born)
         games = Totals(*dataset.totals).games - Totals(*before.totals).games
-        health = _with_played(health, _version(item), games, _is_repeated(tables, before, result, end))
+        health = _with_played(health, _version(item), current, games, _is_repeated(tables, before, result, end))
     elif new.work_type == TRAINING:
         health = _with_trained(health, dataset, item, result)
     return _stored(dataset, health)
@@ -73,14 +75,14 @@ def _found(known: Finding | None, subject: str, item: Item, wall_ms: int) -> Fin
     return Finding(subject, item.spec.work_id, since_ms, count, _version(item))
 
 
-def _with_inputs(health: Health, item: Item, unread: Any, wall_ms: int) -> Health:
-    """Note which inputs an item's program opened, if its worker checked. Items of an older version may end late."""
+def _with_inputs(health: Health, item: Item, current: int, unread: Any, wall_ms: int) -> Health:
+    """Note which inputs an item's program opened, if its worker checked. Items of a replaced version may end late."""
     if not isinstance(unread, list) or item.spec.new.game is None:
         return health
     found, version = {one.subject: one for one in health.unread}, _version(item)
     for name, is_proof in _inputs(item).items():
         known = found.get(name)
-        if known is not None and known.game_version > version:
+        if known is not None and known.game_version == current != version:
             continue
         if name in unread:
             found[name] = _found(known if known and known.game_version == version else None, name, item, wall_ms)
@@ -107,9 +109,9 @@ def _is_repeated(tables: TrainingTables, dataset: DatasetRecord, result: dict[st
     return all(sha256 in listed for sha256, _ in data_files(result, unpacked(end.artifacts))[-FILES_COMPARED:])
 
 
-def _with_played(health: Health, version: int, games: int, is_repeated: bool) -> Health:
+def _with_played(health: Health, version: int, current: int, games: int, is_repeated: bool) -> Health:
     """Each version of a game is judged by its own items."""
-    if version > health.repeats_version:
+    if version == current != health.repeats_version:
         health = replace(health, repeats=b"", repeats_version=version)
     repeats = (health.repeats + bytes([is_repeated] * (version == health.repeats_version)))[-RECENT_ITEMS:]
     return replace(health, repeats=repeats, repeated_games=min(TOTAL_MAX, health.repeated_games + games * is_repeated))
