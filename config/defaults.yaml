@@ -105,6 +105,8 @@ campaign:
   training_games_min: 2000 # new games that trigger a training campaign's next item. cluster-wide
   training_cooldown_s: 600 # minimum time between two items of a training campaign. cluster-wide
   training_window: 64      # number of newest self-play items whose files a training item gets. cluster-wide
+  kept_states_max: 16      # most trainer's states kept for each variant or experiment, to roll back or fork to. cluster-wide
+  kept_states_per_doubling: 1  # states kept each time the distance from the newest training doubles. cluster-wide
   schedules_max: 1000      # schedules kept. cluster-wide
   populate_s: 60           # how often the leader updates weights and checks queue depth and stop rules
   pending_high: 500        # with this many runnable items that no user submitted, campaigns create items only for idle nodes

@@ -7,8 +7,9 @@ A save refers only to new files and to files of a save that the item still lists
 completed, or once the item lists a save that is at least as new and none with the file. It never becomes live again,
 so the rule needs no clock, and a stale read of the item is safe.
 
-The files of a trainer's state follow the same rule, with their dataset in place of the item. They are deleted only
-after a delay, because an export or a backup may be copying them.
+The files of a trainer's state follow the same rule, with their dataset in place of the item, and with the kept states
+of earlier generations among the saves. They are deleted only after a delay, because an export or a backup may be
+copying them.
 """
 
 from __future__ import annotations
@@ -150,7 +151,7 @@ class CheckpointSweeper:
         watch.due_s = now_s + RECHECK_S_MAX
         keys = (row["dataset"] for row in (await self._cluster.get("/datasets", params=stale))["items"])
         key = next((key for key in keys if state_origin(key, 0).work_id == name), None)
-        if key is None or not (state := (await self._cluster.get(f"/datasets/{key}", params=stale))["state"]):
+        if key is None or not (state := await self._states_of(key)):
             return
         for sha256 in files.difference(state["files"]):
             # An attempt with an older token can no longer replace the state.
@@ -158,6 +159,18 @@ class CheckpointSweeper:
                 if now_s - self._replaced_s.setdefault(sha256, now_s) >= REPLACED_STATE_KEPT_S:
                     await self._files.remove(sha256)
                     log.debug("deleted a file of a replaced state action=state_removed sha256=%s", sha256)
+
+    async def _states_of(self, key: str) -> Mapping[str, Any] | None:
+        """The dataset's ``token``, and the ``files`` in use. A voter of release 0.3 keeps no earlier states."""
+        stale = {"consistency": "stale"}
+        try:
+            found: Mapping[str, Any] = await self._cluster.get(f"/datasets/{key}/states", params=stale)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            answer = (await self._cluster.get(f"/datasets/{key}", params=stale))["state"]
+            return answer if answer and "generation" not in answer else None
+        return found
 
     def _list(self) -> dict[str, Origin]:
         self._files.store.sweep(time.time())

@@ -156,6 +156,13 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
         yield _possible(_hex(lineage.files))
     for key, dataset in list(tables.datasets.items()):
         yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state))
+    for key, ancestry in list(tables.ancestries.items()):
+        for _, number in ancestry.kept:
+            if (kept := tables.generations.get((key, number))) is not None:
+                yield Reference(STATE, f"the trainer's state of generation {number} of {key}", _hex(kept.state))
+                yield _possible(_hex((kept.model,)))
+        undoing = (tables.generations.get((key, one.left)) for one in ancestry.rollbacks[-1:])
+        yield _possible(_hex(one.model for one in undoing if one is not None))
     for name, game in list(tables.games.items()):
         yield Reference(BUNDLE, f"the code of the game {name}", _hex((game.bundle,)))
     for name, history in list(tables.game_histories.items()):

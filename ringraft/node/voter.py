@@ -33,6 +33,7 @@ from ringraft.duties.disk_space import DiskSpace
 from ringraft.duties.drain import DrainTransfer
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
+from ringraft.duties.generations import RECALL_DEADLINE_S, RECALL_EVERY_S, GenerationRecaller
 from ringraft.duties.leader import Duties
 from ringraft.duties.pools import EVERY_S as POOLS_S
 from ringraft.duties.pools import Pools
@@ -340,6 +341,10 @@ class Voter:
         self._loops.every("parked_claims", SWEEP_S, self._sweep)
         populator = Populator(self.duty_context, results=self.results, settings=self._campaign)
         self._loops.every("queue_populator", self._campaign.populate_s, populator.run)
+        recaller = GenerationRecaller(
+            self.duty_context, archive=self.archive, backlog=self.backlog, results=self.results
+        )
+        self._loops.every("generations", RECALL_EVERY_S, recaller.run, deadline_s=RECALL_DEADLINE_S)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("disk_space", self.replicator.every_s, self._space.run)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)

@@ -1,6 +1,6 @@
 """Responses about ratings and the progress of trainings."""
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Json, Time
 
@@ -94,6 +94,15 @@ class TrainedModel(TypedDict):
     name: str | None
     bytes: int | None
     losses: dict[str, float]
+    node: NotRequired[str | None]
+    version: NotRequired[int | None]
+    parent_generation: NotRequired[int | None]
+    parent_config: NotRequired[str | None]
+    through: NotRequired[Literal["state", "model"] | None]
+    window: NotRequired[dict[str, int] | None]
+    has_state: NotRequired[bool]
+    can_roll_back: NotRequired[bool]
+    is_abandoned: NotRequired[bool]
     elo: float | None
     error: float | None
     games: int

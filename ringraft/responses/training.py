@@ -11,7 +11,30 @@ class EarlierModel(TypedDict):
     model: str
 
 
-class Models(TypedDict):
+class GenerationRange(TypedDict):
+    first: int
+    last: int
+
+
+class RollbackRow(TypedDict):
+    to: int
+    left: int
+    """The newest generation that was in use. A rollback to it undoes this one."""
+    at: Time
+    by: str | None
+    keep_games: bool
+
+
+class Branches(TypedDict, total=False):
+    generation: int | None
+    """That of the best model."""
+    newest_generation: int
+    abandoned: list[GenerationRange]
+    kept_states: list[int]
+    rollbacks: list[RollbackRow]
+
+
+class Models(Branches):
     config: str
     model: str | None
     promoted_at: Time | None
@@ -24,11 +47,36 @@ class Models(TypedDict):
     files: NotRequired[list[str]]
     earlier: NotRequired[list[EarlierModel]]
     experiments: NotRequired[list[str]]
+    generations: NotRequired[dict[str, int]]
+    """The newest generation of each model in ``trained``."""
+    choices: NotRequired[int]
+    """How often a user has set the best model."""
 
 
 class Promoted(TypedDict):
     status: Literal["promoted"]
     config: str
+    cancelled: NotRequired[dict[str, int]]
+    warnings: NotRequired[list[str]]
+
+
+class RolledBack(TypedDict):
+    status: Literal["rolled_back", "unchanged"]
+    dry_run: bool
+    config: str
+    generation: int
+    model: str
+    previous_best: int | None
+    previous_generation: int
+    """The newest generation that was in use. A rollback to it undoes this one."""
+    next_generation: int
+    has_state: bool
+    changes_state: bool
+    abandoned: list[GenerationRange]
+    excluded: list[GenerationRange]
+    """The generations whose games the rollbacks so far exclude."""
+    cancelled: dict[str, int]
+    warnings: list[str]
 
 
 class Totals(TypedDict):
@@ -53,6 +101,29 @@ class Window(Totals):
     total_rows: int
 
 
+class Generation(TypedDict):
+    generation: int
+    model: str
+    created_at: Time
+    work_id: str | None
+    node: str | None
+    version: int | None
+    parent: str | None
+    parent_generation: int | None
+    parent_config: str | None
+    through: Literal["state", "model"] | None
+    window: Window | None
+    has_state: bool
+    """Whether its trainer's state is kept."""
+    can_roll_back: bool
+    is_abandoned: bool
+
+
+class Generations(TypedDict):
+    items: list[Generation]
+    next: int | None
+
+
 class WindowLimits(TypedDict):
     games: int
     items: int
@@ -65,6 +136,13 @@ class TrainerState(TypedDict):
     work_id: str | None
     saved_at: Time | None
     token: int
+    generation: NotRequired[int | None]
+    """The generation that it comes from."""
+
+
+class StatesInUse(TypedDict):
+    token: int
+    files: list[str]
 
 
 class UseRatios(TypedDict):
@@ -342,6 +420,8 @@ class LoopRow(PlanRow, LoopFigures, LoopUsage):
 
 
 class Loop(Plan, LoopReport, LoopUsage):
+    abandoned: NotRequired[list[GenerationRange]]
+    """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
     created_at: NotRequired[Time]
 
 

@@ -25,6 +25,8 @@ _RENAMED: Final = {
     "campaign.training_games_min": "training_games_min",
     "campaign.training_cooldown_s": "training_cooldown_ms",
     "campaign.training_window": "training_window",
+    "campaign.kept_states_max": "kept_states_max",
+    "campaign.kept_states_per_doubling": "kept_states_per_doubling",
     "campaign.schedules_max": "schedules_max",
     "lease.default_s": "lease_default_ms",
     "lease.min_s": "lease_min_ms",

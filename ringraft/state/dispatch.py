@@ -29,14 +29,14 @@ from ringraft.state.queue.decide import (
 from ringraft.state.queue.decision import Decision, EntryContext
 from ringraft.state.schedules import decide as schedule
 from ringraft.state.tables import Tables
-from ringraft.state.training.decide import campaign, dataset, factor, file, game, loop, promotion
+from ringraft.state.training.decide import campaign, choice, dataset, factor, file, game, generation, loop, promotion
 
 Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, drain, enrolment, limits, node, voter),
-    *(campaign, dataset, factor, file, game, loop, promotion),
+    *(campaign, choice, dataset, factor, file, game, generation, loop, promotion),
     *(pool, schedule, notice),
 )
 """The modules that have functions marked ``@decides``."""

@@ -14,7 +14,8 @@ from ringraft.state.notices import decide as notice
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import DATASETS_SINCE
-from ringraft.state.training.decide import campaign, cost, dataset, loop
+from ringraft.state.training.decide import campaign, cost, dataset, generation, loop
+from ringraft.state.training.generations import GENERATIONS_SINCE
 
 
 class Follower(NamedTuple):
@@ -47,6 +48,7 @@ FOLLOWERS = (
 UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (
     (DATASETS_SINCE, dataset.carry_over),
     (notice.TRAINING_SINCE, notice.with_training),
+    (GENERATIONS_SINCE, generation.awaiting_recall),
 )
 """(command version, the records that change when the voters agree on it)."""
 

@@ -26,6 +26,7 @@ from ringraft.state.queue.scheduling.policy import SHARES_SINCE, WEIGHT_DEFAULT
 from ringraft.state.queue.storage.indexes import Indexes, substate_of
 from ringraft.state.records import ClassKey, Item, class_of_shape
 from ringraft.state.tables import Tables, reindex
+from ringraft.state.training import generations
 from ringraft.state.training.campaigns import class_of
 from ringraft.state.training.datasets import Totals, listed
 from ringraft.state.training.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
@@ -56,6 +57,7 @@ def check(machine: StateMachine) -> None:
     check_notices(tables)
     check_meters(tables)
     check_configs(tables)
+    check_generations(tables)
     check_datasets(tables)
     check_trainer_states(tables)
     check_schedules(tables)
@@ -261,6 +263,19 @@ def check_configs(tables: Tables) -> None:
         assert one.promotions > 0 or not one.model, f"{one.class_key} has a model that nobody promoted"
 
 
+def check_generations(tables: Tables) -> None:
+    """Check each ancestry against its generations."""
+    assert tables.indexes.generations.keys() <= tables.ancestries.keys(), "a generation has no ancestry"
+    for key, ancestry in tables.ancestries.items():
+        own = [tables.generations[key, number] for number in generations.numbers(tables, key)]
+        assert all(one.number <= ancestry.newest for one in own), f"{key} has a generation above its newest"
+        assert all(one.parent_key or one.parent < one.number for one in own), f"{key} has a parent after its child"
+        with_state = [one.number for one in own if one.state]
+        assert with_state == generations.kept(tables, key), f"{key} does not list the states that it keeps"
+        assert ancestry.abandoned == generations.abandoned_by(ancestry.rollbacks), f"{key} has a stray branch"
+        assert not generations.is_abandoned(tables, key, generations.head(tables, key)), f"{key} is left without a line"
+
+
 def check_datasets(tables: Tables) -> None:
     """Check each dataset's totals and times against its pages."""
     numbers = {(key, number) for key, one in tables.datasets.items() for number in range(one.first_page, one.end_page)}
@@ -360,6 +375,7 @@ def check_indexes(tables: Tables) -> None:
         *by_items,
         "campaign_items",
         "loop_items",
+        "deciding_items",
         "state_holders",
         "live_of",
         "leased_of",
@@ -367,6 +383,8 @@ def check_indexes(tables: Tables) -> None:
         "unclaimed_grants",
         "kept_classes",
         "rules",
+        "generations",
+        "model_generations",
     ):
         assert getattr(current, name) == getattr(fresh, name), (
             f"the index {name} differs from one rebuilt from the records"

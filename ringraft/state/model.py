@@ -335,6 +335,10 @@ class Limits(Stored):
     """The most timers, and likewise dependents, that one entry processes. The rest wait for the next entry."""
     preempt_margin: Annotated[int, Since(5)] = 0
     """The priority difference at which a waiting item preempts one with a checkpoint; 0 disables preemption."""
+    kept_states_max: Annotated[int, Since(8)] = 16
+    """The most trainer's states that a variant or an experiment keeps."""
+    kept_states_per_doubling: Annotated[int, Since(8)] = 1
+    """The states that are kept each time the distance from the newest training doubles."""
 
 
 @record

@@ -15,6 +15,7 @@ from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training.answers import Answers
 from ringraft.state.training.campaigns import index_campaign
+from ringraft.state.training.generations import index_generation
 
 
 class Tables(NoticeTables, Answers, PoolTables):
@@ -67,3 +68,5 @@ def reindex(indexes: Indexes, tag: str, name: Any, old: Any, new: Any) -> None:
         indexes.replace_lock(name, new)
     elif tag == "campaign":
         index_campaign(indexes, name, old, new)
+    elif tag == "generation":
+        index_generation(indexes, old, new)

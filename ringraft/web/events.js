@@ -69,6 +69,7 @@ const SENTENCES = {
   GAME_ADDED: ["blue", (d) => `Version ${d.version} of the game ${d.name} was added${by(d)}`],
   GAME_RESTORED: ["amber", (d) => `Version ${d.version} of the game ${d.name} was restored${by(d)}`],
   GAME_REMOVED: ["amber", (d) => `The game ${d.name} was removed${by(d)}`],
+  MODEL_ROLLED_BACK: ["amber", (d) => [game(d.config), ` was rolled back to generation ${d.generation}${by(d)}`]],
   MODEL_PROMOTED: [
     "green",
     (d) =>

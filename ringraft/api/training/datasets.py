@@ -22,6 +22,7 @@ from ringraft.responses.training import (
     Imported,
     PlayedFile,
     PlayedItem,
+    StatesInUse,
     TrainerState,
 )
 from ringraft.state.commands import DeleteDataset, ImportGames
@@ -29,7 +30,7 @@ from ringraft.state.model import Command, WindowSize
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
 from ringraft.state.records import DatasetRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import datasets
+from ringraft.state.training import datasets, generations
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
@@ -137,6 +138,7 @@ def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None) -> Da
         "work_id": dataset.state_by or None,
         "saved_at": rfc3339(dataset.state_wall_ms),
         "token": dataset.state_token,
+        "generation": generations.ancestry_of(tables, dataset.key).state_of or None,
     }
     return {
         **_row(dataset),
@@ -157,6 +159,16 @@ async def list_datasets(call: Call) -> Items[DatasetRow]:
 
 async def show(call: Call) -> Dataset:
     return _view(call.node.replica.machine.tables, _dataset(call), window_size(call.query))
+
+
+async def states(call: Call) -> StatesInUse:
+    """Return the files of the present and the kept states. A fork shares them, so all experiments count."""
+    tables, dataset = call.node.replica.machine.tables, _dataset(call)
+    variant, files = dataset.key.partition(SEPARATOR)[0], set[bytes]()
+    for key in (one for one in tables.datasets if one.partition(SEPARATOR)[0] == variant):
+        files.update(tables.datasets[key].state)
+        files.update(*(tables.generations[key, number].state for number in generations.kept(tables, key)))
+    return {"token": dataset.state_token, "files": sorted(sha256.hex() for sha256 in files)}
 
 
 async def items(call: Call) -> DatasetItems:
@@ -235,6 +247,10 @@ def routes() -> list[Route]:
                      "born": Field(POSITION, "From the window. The request fails if that dataset was deleted.")},
               problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
               doc="A training item has these three values under `game_dataset.window`."),
+        Route("GET", "/datasets/{dataset}/states", states, (Role.READER,), "List the files of trainers' states",
+              "training", answers=[Answer(200, "Those of the variant and all of its experiments.", StatesInUse)],
+              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
+              doc="A node deletes any other file that a training with a lower `token` added to this dataset's state."),
         Route("POST", "/datasets/{dataset}/import", change, (Role.SUBMITTER,), "Import games", "training",
               answers=[Answer(200, "`offset` is the number of this import's items that the dataset has.", Imported)],
               problems=("not_found", "conflict", "queue_full"), path_fields=named, writes=True, body=IMPORT,

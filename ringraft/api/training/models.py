@@ -18,8 +18,10 @@ from ringraft.responses.training import EarlierModel, Models, Promoted
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR, default_size, newest_files
 from ringraft.state.view import rfc3339
+from ringraft.training.history.generations import branches_view
 
 CHOICE = Object(
     {
@@ -83,6 +85,7 @@ async def model(call: Call) -> Models:
     earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)
     files = newest_files(tables, dataset, default_size(tables)) if dataset else [file.hex() for file in found.files]
+    trained = tables.lineages[name].models if name in tables.lineages else ()
     has_dataset = dataset is not None and why_no_windows(tables) is None
     return {
         **_row(call, found, has_experiments=name in shared),
@@ -90,6 +93,10 @@ async def model(call: Call) -> Models:
         "files": files,
         "earlier": earlier,
         "experiments": shared.get(name, []),
+        "generations": {
+            one.hex(): at[-1] for one in trained if (at := tables.indexes.model_generations.get((name, one)))
+        },
+        "choices": generations.ancestry_of(tables, name).choices,
     }
 
 
@@ -108,6 +115,7 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
         "games_at": rfc3339(games_ms),
         "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
+        **branches_view(tables, record.class_key),
     }
 
 

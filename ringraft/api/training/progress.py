@@ -15,6 +15,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
 from ringraft.responses.parts import Items
 from ringraft.responses.ratings import ActiveConfig, Progress
+from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history import overview
 from ringraft.training.history.lines import MODELS_MAX, Line, read_lines, verdict_of
@@ -51,7 +52,7 @@ async def newest_generation(call: Call, key: str) -> int:
     tables = call.node.replica.machine.tables
     if key not in tables.configs and key not in tables.lineages:
         return 0
-    return max((await line_of(call, key)).generations.values(), default=0)
+    return generations.newest(tables, key) or max((await line_of(call, key)).generations.values(), default=0)
 
 
 async def progress(call: Call) -> Progress:
@@ -74,12 +75,13 @@ def routes() -> list[Route]:
                               Items[ActiveConfig])]),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
-              doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
-                  "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
+              doc=f"`models` are the newest {MODELS_MAX}, oldest first. Their origins are as in "
+                  "`/models/{config}/generations`, and `losses` are the numbers in a training's result whose names "
+                  "contain `loss`. `elo` is the rating "
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
-                  "rests on games that decided a promotion. `verdict` says whether the models are getting stronger: "
-                  "`gain` is the Elo of `generation` over `first_generation`, and `recent_gain` over "
-                  "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play. "
+                  "rests on games that decided a promotion. `verdict` says whether the models that are not abandoned "
+                  "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, and `recent_gain` "
+                  "over `since_generation`, with 95 % intervals from rating games alone. `games` counts self-play. "
                   + AGE_DOC,
               query={"config": Field(NAME, variants.WHAT, required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),

@@ -41,10 +41,10 @@ from ringraft.state.queue.scheduling.policy import (
 )
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.queue.storage.indexes import Indexes
-from ringraft.state.training import loops
+from ringraft.state.training import generations, loops
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
-from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
+from ringraft.state.training.records import CampaignOrder, CampaignRecord, ConfigRecord, TallyRecord, TrainingTables
 
 CAMPAIGN_FIXES_SINCE = 5
 """The version that introduced three rules for campaigns.
@@ -419,7 +419,7 @@ class CampaignItemFactory:
     def _name(self, campaign: CampaignRecord, number: int) -> str:
         base = name = f"c{campaign.born:x}-{number:x}"
         if campaign.order.loop:
-            base = name = loops.item_id(self._tables.loops[campaign.order.loop], campaign.order, number)
+            base = name = loops.item_id(self._tables, self._tables.loops[campaign.order.loop], campaign.order, number)
         suffix = 0
         while name in self._tables.items or name in self.items:
             suffix += 1
@@ -468,9 +468,10 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Trai
     elif tables.version < DATASETS_SINCE:
         config["files"] = [file.hex() for file in tally.files]
     known = tables.configs.get(key_of(order))
-    if order.takes_best and known is not None and known.model:
+    is_unjudged = order.takes_best and config.get("judge", {}) is None and tables.version >= loops.LOOPS_SINCE
+    if order.takes_best and known is not None and known.model and not (is_unjudged and _is_restored(tables, known)):
         config["model"] = known.model.hex()
-    elif order.takes_best and config.get("judge", {}) is None and tables.version >= loops.LOOPS_SINCE:
+    elif is_unjudged:
         # Without a judge there is never a best model, so each training continues from the one before.
         lineage = tables.lineages.get(key_of(order))
         config |= {"model": lineage.models[-1].hex()} if lineage is not None and lineage.models else {}
@@ -479,6 +480,12 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Trai
         config |= unpacked_map(loop.order.opening).get(order.work_type, {})
     packed: bytes = msgpack.packb(dict(sorted(config.items())))
     return packed
+
+
+def _is_restored(tables: TrainingTables, best: ConfigRecord) -> bool:
+    """Whether the best model is that of a rollback. It is where trainings go on from, and not where each one starts."""
+    last = generations.ancestry_of(tables, best.class_key).rollbacks[-1:]
+    return any(one.to in tables.indexes.model_generations.get((best.class_key, best.model), ()) for one in last)
 
 
 def index_campaign(indexes: Indexes, name: str, old: CampaignRecord | None, new: CampaignRecord | None) -> None:

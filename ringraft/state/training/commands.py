@@ -136,11 +136,14 @@ class SetCurriculum(Op):
 class PromoteModel(Op):
     """Make a model the best one of a variant, which its campaigns use. Result: ``{status: promoted, config}``.
 
-    An empty ``model`` clears it.
+    An empty ``model`` clears it. From version 8 it cancels the work that would undo it, counted in ``cancelled``.
     """
 
     class_key: str
     model: bytes
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
 
 
 @command("recall_models", since=7)
@@ -149,6 +152,20 @@ class RecallModels(Op):
 
     class_key: str
     models: tuple[bytes, ...]
+
+
+@command("recall_generations", since=8)
+class RecallGenerations(Op):
+    """Supply generations from before version 8, oldest first and in parts. Result: ``{status: recalled}``."""
+
+    key: str
+    generations: tuple[tuple[int, bytes, int, str, bytes], ...]
+    """(number, model, wall_ms, work_id, the model that its training was given)."""
+    basis: bytes | None = None
+    """In the last part: ``recall_basis`` before the archive was read. If that has changed, another part must follow."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
 
 
 @command("import_games", since=7)

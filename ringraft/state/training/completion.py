@@ -17,8 +17,8 @@ from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.questions import SequelChanges
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import loops
-from ringraft.state.training.datasets import DATASETS_SINCE
-from ringraft.state.training.decide import health
+from ringraft.state.training.datasets import DATASETS_SINCE, key_of
+from ringraft.state.training.decide import generation, health
 from ringraft.state.training.decide.dataset import with_played, with_trainer_state
 from ringraft.state.training.decide.file import TRAINING, model_of, with_directory_model, with_model
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE, promoted, with_games
@@ -56,8 +56,10 @@ class Completion:
             records |= health.after_completion(tables, records, item, end)
         if self._model is not None:
             records |= with_model(tables, item, self._model, at) | with_directory_model(tables, item, op.result)
+        records |= generation.with_trained(tables, item, end, self._model, records)
         if promotion is not None:
             records |= promotion.records
+            records |= generation.with_promoted(tables, key_of(item.spec.new), promotion, at)
         assert item.grant is not None
         kind = COMPLETION_EVENTS.get(item.spec.new.work_type)
         events = () if kind is None else ((kind, lease_event_data(item.spec, item.grant)),)
@@ -79,7 +81,8 @@ def _evaluation_plan(tables: TrainingTables, item: Item, model: bytes) -> NewIte
     config = evaluation_config(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
     loop, work_id = loops.loop_of(tables, item), None
     if loop is not None and loop.order is not None and not loop.has_ended and item.spec.minted is not None:
-        config, work_id = unpacked_map(loop.order.gate) | {"candidate": model.hex()}, loops.gate_id(loop)
+        config = unpacked_map(loop.order.gate) | {"candidate": model.hex()}
+        work_id = loops.gate_id(loop, loops.next_generation(tables, loop))
     if config is None:
         return None
     tally = tables.tallies.get(item.spec.minted[0]) if item.spec.minted is not None else None

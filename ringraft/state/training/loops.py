@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from ringraft.state.queue.records import Item
+from ringraft.state.training import generations
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
 
 LOOPS_SINCE = 7
@@ -42,14 +43,19 @@ def campaign_id(order: CampaignOrder) -> str:
     return f"{order.loop}.{_part(order)}"
 
 
-def item_id(loop: LoopRecord, order: CampaignOrder, number: int) -> str:
+def next_generation(tables: TrainingTables, loop: LoopRecord) -> int:
+    """The generation of an endless loop's next model. Others may have added models since its last."""
+    return max(loop.trained, generations.newest(tables, loop.key)) + 1
+
+
+def item_id(tables: TrainingTables, loop: LoopRecord, order: CampaignOrder, number: int) -> str:
     """The id of an item of an endless loop's campaign. It names the generation that is trained next."""
-    return f"{loop.loop_id}.g{loop.trained + 1}.{_part(order)}.{number}"
+    return f"{loop.loop_id}.g{next_generation(tables, loop)}.{_part(order)}.{number}"
 
 
-def gate_id(loop: LoopRecord) -> str:
-    """The id of the gauntlet that judges an endless loop's next model."""
-    return f"{loop.loop_id}.g{loop.trained + 1}.gate"
+def gate_id(loop: LoopRecord, generation: int) -> str:
+    """The id of the gauntlet that judges a model of an endless loop."""
+    return f"{loop.loop_id}.g{generation}.gate"
 
 
 def _part(order: CampaignOrder) -> str:

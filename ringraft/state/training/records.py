@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, NamedTuple
 
-from ringraft.state.model import Since, Stored, Sums, WindowSize, record, stored
+from ringraft.state.model import Since, Span, Stored, Sums, WindowSize, record, stored
 from ringraft.state.queue.records import ACTIVE, PAUSED
 from ringraft.state.schedules.records import ScheduleTables
 
@@ -422,6 +422,86 @@ class LineageRecord(Stored):
     """What it took to get each model, oldest first."""
 
 
+@stored("generation", key=lambda one: (one.key, one.number), since=8)
+class GenerationRecord(Stored):
+    """A model of a variant or an experiment, and its origin."""
+
+    key: str
+    number: int
+    model: bytes
+    wall_ms: int
+    work_id: str = ""
+    """The training; empty if the model was imported or promoted from elsewhere."""
+    node_id: str = ""
+    """The worker that trained it. This and the fields of its window are unknown for models of earlier releases."""
+    game_version: int = 0
+    parent: int = 0
+    """The generation that it descends from; 0 for none."""
+    parent_key: str = ""
+    """The key of that generation, if it is another."""
+    parent_model: bytes = b""
+    """The model that it descends from, which need not have a generation."""
+    is_from_state: bool = False
+    """Whether its training went on from a trainer's state. Otherwise it went on from ``{model}``, if from anything."""
+    span: Span | None = None
+    """Its training's window."""
+    position: int = 0
+    """The number of its dataset's items up to the end of that window, or else when it was recorded."""
+    has_state: bool = False
+    """Whether a trainer's state belongs to it, kept or not."""
+    state: tuple[bytes, ...] = ()
+    """That state as in ``DatasetRecord``, while it is kept."""
+    state_bytes: int = 0
+
+
+@record
+class Rollback:
+    """One ``model rollback``."""
+
+    to: int
+    newest: int
+    """The highest generation at the time."""
+    left: int
+    """The newest generation that was not abandoned. A rollback to it undoes this one."""
+    wall_ms: int
+    by: str = ""
+    keeps_games: bool = False
+
+
+@record
+class Mixing:
+    """The newest training that put a foreign or an empty trainer's state into a run."""
+
+    work_id: str
+    trainer: str
+    """The loop or campaign whose state it changed; empty if it started from an empty state instead."""
+    after: int
+    """The newest generation before it, and before others of its kind shortly before."""
+    wall_ms: int
+
+
+@stored("ancestry", key=lambda one: one.key, since=8)
+class AncestryRecord(Stored):
+    """What concerns all generations of a variant or an experiment. ``training.generations`` reads it."""
+
+    key: str
+    newest: int = 0
+    awaits_recall: bool = False
+    """True from the upgrade to version 8 until the leader has supplied the earlier generations."""
+    states: int = 0
+    """The number of generations that have had a trainer's state. It gives each state a serial number."""
+    kept: tuple[tuple[int, int], ...] = ()
+    """(serial number, generation) of each kept state, oldest first."""
+    state_of: int = 0
+    """The generation that the dataset's present state comes from; 0 if it has none, or one from elsewhere."""
+    rollbacks: tuple[Rollback, ...] = ()
+    abandoned: tuple[tuple[int, int], ...] = ()
+    """(first, last) of each range of generations that the rollbacks have left behind."""
+    choices: int = 0
+    """How often a user has set the best model. A loop with an end notices by this that it must go on from there."""
+    mixing: Mixing | None = None
+
+
 class Offers(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
@@ -438,6 +518,8 @@ class TrainingTables(ScheduleTables):
     game_histories: dict[str, GameHistoryRecord]
     configs: dict[str, ConfigRecord]
     lineages: dict[str, LineageRecord]
+    ancestries: dict[str, AncestryRecord]
+    generations: dict[tuple[str, int], GenerationRecord]
     pins: dict[bytes, PinRecord]
     datasets: dict[str, DatasetRecord]
     game_pages: dict[tuple[str, int], GamesPageRecord]

@@ -12,7 +12,9 @@ from ringraft.archive.store import Archive
 from ringraft.responses.ratings import Verdict
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.training.history.generations import generation_view
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.answers import view
@@ -41,34 +43,51 @@ class Line:
     simulations: int | None
     rated: Mapping[str, Rating]
     ratings_age_s: int = 0
+    abandoned: frozenset[str] = frozenset()
+    """The models that a rollback has left behind, unless one was made the best again."""
 
 
 async def read_lines(
-    archive: Archive, results: Results, tables: Tables, variant: str, keys: Sequence[str], now_ms: int
+    archive: Archive,
+    results: Results,
+    tables: Tables,
+    variant: str,
+    keys: Sequence[str],
+    now_ms: int,
+    limit: int = 0,
 ) -> list[Line]:
-    """The lines of a variant or of its experiments, with the same ratings. Raises ArchiveBusy, TimeoutError."""
-    trained = [await archive.read(partial(trained_models, config=key, limit=MODELS_MAX)) for key in keys]
+    """The lines of a variant or of its experiments, with the same ratings and ``limit`` or ``MODELS_MAX`` rows.
+
+    Raises ArchiveBusy, TimeoutError.
+    """
+    limit = limit or MODELS_MAX
+    trained = [await archive.read(partial(trained_models, config=key, limit=limit)) for key in keys]
     foreign = await archive.read(partial(models_of_experiments, variant=variant)) if variant in keys else set()
     async with asyncio.timeout(RATINGS_WAIT_S):
         ratings, age_s = await results.recent_ratings(variant)
     configs = dict(tables.configs)
+    recorded = [list(generations.numbers(tables, key)) if generations.newest(tables, key) else [] for key in keys]
 
     def build() -> list[Line]:
         named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
         others, rated = foreign.union(*map(_bests, named)), _by_simulations(ratings.rows)
-        return [
-            replace(_line(key, configs.get(key), models, others, ratings, rated, now_ms), ratings_age_s=round(age_s))
-            for key, models in zip(keys, trained, strict=True)
-        ]
+        lines = []
+        for key, models, numbers in zip(keys, trained, recorded, strict=True):
+            line = _line(key, configs.get(key), models, others, ratings, rated, now_ms)
+            line = _with_recorded(line, tables, key, numbers, limit)
+            lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s)))
+        return lines
 
     return await asyncio.to_thread(build)
 
 
 def verdict_of(line: Line) -> Verdict:
-    agents = {model: line.rated[model].model if model in line.rated else model for model in line.generations}
-    generations = {agents[model]: generation for model, generation in line.generations.items()}
+    """Abandoned models are left out."""
+    own = (model for model in line.generations if model not in line.abandoned)
+    agents = {model: line.rated[model].model if model in line.rated else model for model in own}
+    numbers = {agent: line.generations[model] for model, agent in agents.items()}
     best = agents.get(line.best or "")
-    return view(verdict(line.ratings, list(generations), best), generations, best)
+    return view(verdict(line.ratings, list(numbers), best), numbers, best)
 
 
 def _line(
@@ -94,9 +113,32 @@ def _line(
     for model in older:
         known.pop(model, None)
     rows = _numbered(_oldest_first(trained, known), len(older), best)
-    generations = {model: number for number, model in enumerate(older, 1)}
-    generations |= {row["model"]: row["generation"] for row in rows}
-    return Line(generations, rows[-MODELS_MAX:], best, ratings, simulations, rated)
+    numbers = {model: number for number, model in enumerate(older, 1)}
+    numbers |= {row["model"]: row["generation"] for row in rows}
+    return Line(numbers, rows, best, ratings, simulations, rated)
+
+
+def _with_recorded(line: Line, tables: Tables, key: str, numbers: Sequence[int], limit: int) -> Line:
+    """Take the generations and their origins from the state. The archive's numbers count only below the first one.
+
+    A model that was only rated here follows them until the next generation takes its number.
+    """
+    records = [one for number in numbers if (one := generations.generation(tables, key, number)) is not None]
+    if not records:
+        return line
+    own = {one.model.hex(): one for one in records if generations.number_of(tables, key, one.model) == one.number}
+    older = {model: at for model, at in line.generations.items() if at < records[0].number and model not in own}
+    details = {row["model"]: row for row in line.rows}
+    rows = [row for row in line.rows if row["model"] in older]
+    for model, one in list(own.items())[-limit:]:
+        rows.append({**UNTRAINED, **details.get(model, {}), **generation_view(tables, one), "at_wall_ms": one.wall_ms})
+    abandoned = {model for model, one in own.items() if generations.is_abandoned(tables, key, one.number)}
+    known = older | {model: one.number for model, one in own.items()}
+    guests = (row for row in line.rows if row["model"] not in known and row["at_wall_ms"] >= records[-1].wall_ms)
+    for number, row in enumerate(guests, records[-1].number + 1):
+        rows.append(row | {"generation": number})
+        known[row["model"]] = number
+    return replace(line, generations=known, rows=rows, abandoned=frozenset(abandoned.difference([line.best])))
 
 
 def _bests(record: ConfigRecord) -> set[str]:
@@ -104,7 +146,7 @@ def _bests(record: ConfigRecord) -> set[str]:
 
 
 def _numbered(rows: list[dict[str, Any]], before: int, best: str | None) -> list[dict[str, Any]]:
-    """Give each model its generation: the one that its loop gave it, or else the next number.
+    """Number the models that the state does not: each has the generation that its loop gave it, or else the next.
 
     Once a loop has numbered a model, a guest that was only rated here is left out. It would shift the later numbers.
     """

@@ -11,12 +11,14 @@ from ringraft.responses.training import Loop, LoopFigures, LoopReport
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, FAILED, LoopRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import size_of, span_of
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id
 from ringraft.state.view import cost_view, rfc3339, seconds, window_view
+from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import loop
 
@@ -57,6 +59,9 @@ def loop_view(
         report["why"] = why
     if has_failed:
         report["failed_item"] = record.failed_item
+    for entry in report.get("history", ()):
+        if generations.is_abandoned(tables, record.key, entry.get("number", 0)):
+            entry["is_abandoned"] = True
     return {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
@@ -64,6 +69,7 @@ def loop_view(
         "config": record.key,
         **report,
         "games": usage.games,
+        "abandoned": abandoned_view(tables, record.key),
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         **cost_view(usage.cost),

@@ -91,12 +91,28 @@ class Standing:
     trained: Sequence[str]
     """The newest models, oldest first."""
     has_gate: bool
+    generation: int
+    """That of the best model; 0 if it is unknown."""
+    newest: int
+    generations: Mapping[str, int]
+    """Those of the newest models."""
+    choices: int
+    """How often a user has set the best model."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:
         known = config.get(CLUSTER_FIELD, {})
         earlier = [(each["number"], each["model"]) for each in known.get("earlier", ())]
-        return cls(config.get("promoted"), earlier, known.get("trained", ()), known.get("gate", True))
+        return cls(
+            config.get("promoted"),
+            earlier,
+            known.get("trained", ()),
+            known.get("gate", True),
+            known.get("generation", 0),
+            known.get("newest_generation", 0),
+            known.get("generations", {}),
+            known.get("choices", 0),
+        )
 
     def has_newer_best(self, candidate: str) -> bool:
         return candidate in self.trained and self.best in self.trained[self.trained.index(candidate) + 1 :]

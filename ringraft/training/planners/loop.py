@@ -6,7 +6,8 @@ All state is in the plan's config in the Raft log, so the loop continues after a
 of the game's dataset. A candidate replaces the current model only by passing the gate; see ``judging``.
 
 The loop promotes its best model to be the game's best model. If the game already has another best model, from a
-campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet.
+campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet. When a user sets the best
+model, by a promotion or a rollback, the loop drops what it was doing and goes on from that model.
 """
 
 from __future__ import annotations
@@ -191,7 +192,12 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     known = _with_rating_errors(config, done) | {"gate": not loop.judge.gate.is_open}
     if "files" in known and needs_dataset(known):
         known["window_files"] = len(known.pop("files"))
-    if known.pop("resumed", False):
+    is_resumed, choices = known.pop("resumed", False), Standing.of(known).choices
+    if choices > known.get("choices", 0):
+        known["choices"] = choices
+        if "step" in known:
+            return _go_on_from_best(loop, name, known)
+    if is_resumed:
         return _resume(loop, name, known)
     return steps[config.get("step", "play")](loop, name, known, done)
 
@@ -209,6 +215,23 @@ def _resume(loop: Loop, name: str, config: dict[str, Any]) -> Step:
     if step == "promote":
         config["first_generation"] = config.get("first_generation", 1) + 1
     return _begin_training(loop, name, config | {"tries": 0})
+
+
+def _go_on_from_best(loop: Loop, name: str, config: dict[str, Any]) -> Step:
+    """Start the current generation again with the model that a user has chosen. The cluster cancelled its work."""
+    standing, history = Standing.of(config), config.get("history", ())
+    dropped = ("candidate", "losses", "positions", "played", "ahead", "first_error", "warning")
+    known = _again({key: value for key, value in config.items() if key not in dropped})
+    known |= {"best": standing.best, "earlier": list(standing.earlier), "generation": config.get("generation", 0)}
+    if standing.best is None or not history or standing.generation < history[0].get("number", 0):
+        known["first"] = standing.best
+    return _next_generation(loop, name, _numbered(known, standing.newest + 1), [])
+
+
+def _numbered(config: dict[str, Any], number: int) -> dict[str, Any]:
+    """Give the current generation at least this number. The cluster also numbers the models that others add."""
+    first = number - config.get("generation", 0)
+    return config | {"first_generation": first} if first > config.get("first_generation", 1) else config
 
 
 def _again(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -385,6 +408,7 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
             expected = "a model: write exactly one artifact, or name the model in the result"
             return _failed(loop, config, "the training failed", {training: ended}, expected)
         return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
+    config = _numbered(config, Standing.of(config).generations.get(model.hex(), 0))
     losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
     known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.reported.get("positions"))}
     known["losses"] = None if losses == [None, None] else losses
@@ -435,7 +459,8 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     known["warning"] = repeats.warning(tally.games, tally.distinct) if has_score else None
     if best is None:
         # The first model plays the agent with the fixed rating. Later models are rated through the first.
-        rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games)
+        part = f"rate{_repeat_part(config)}" if "choices" in config else "rate"
+        rating = _match(loop, name, part, candidate, loop.game.baselines[0], loop.judge_games)
     else:
         # A loop that release 0.2 began knows only its first model.
         earlier = config.get("earlier", [] if best == known["first"] else [(0, known["first"])])

@@ -24,6 +24,8 @@ READS_AT_ONCE: Final = 16
 """Maximum number of a plan's dependencies that are read concurrently."""
 ROUND_MODELS: Final = 4
 """The number of newest models that play in a tournament item without ``seats``."""
+FACTS: Final = ("generation", "newest_generation", "generations", "choices")
+"""What a planner is told about generations, as ``/models/{config}`` has it."""
 NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or name files"
 NO_MODEL: Final = "no model of {} has been trained: add a training item first, or name the players in the config"
 
@@ -45,6 +47,7 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
     variant = game.variant(config)
     models = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else {}
     known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
+    known |= {name: models[name] for name in FACTS if models.get(name)}
     known["has_dataset"] = models.get("has_dataset", False)
     if config.get("planner") == "loop":
         query = f"id={loop_id_of(item['work_id'])}&consistency=linearizable"

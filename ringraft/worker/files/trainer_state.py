@@ -87,7 +87,8 @@ class TrainerStates:
         if known is None or known.files[:1] != files[:1] or not await in_thread(_holds, directory, known.tree):
             if missing := await self._staging.fetch(files, note):
                 raise TransferFailed(
-                    f"the trainer's state cannot be fetched: {next(iter(missing.values()))}. If it is lost, replace it "
+                    f"the trainer's state cannot be fetched: {next(iter(missing.values()))}. If it is lost, go back "
+                    f"to an earlier one with 'ringraft model rollback {key} --to GENERATION', or replace it "
                     f"with 'ringraft dataset import {key} --state DIR'; an empty DIR starts afresh"
                 )
             known = await in_thread(_unpacked, self._staging.files.store, files, directory, user)

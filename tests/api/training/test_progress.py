@@ -35,13 +35,13 @@ async def test_models_have_a_lineage_losses_and_comparable_ratings(api, monkeypa
     found = await ok(api.get("/training/progress?config=hex5_2p"))
     models = found["models"]
     rows = [(one["generation"], one["model"], one["parent"], one["work_id"]) for one in models]
-    assert rows == [(1, A, None, "t0"), (2, B, A, "t1"), (3, C, B, "t2"), (4, ELSEWHERE, None, None)]
+    assert rows == [(1, A, None, "t0"), (2, B, A, "t1"), (3, C, B, "t2"), (5, ELSEWHERE, None, None)]
     assert (models[0]["losses"], models[0]["name"], models[0]["bytes"]) == ({"loss": 2.5, "val_loss": 3}, "net.pt", 7)
     assert found["baselines"][0]["elo"] < models[0]["elo"] < models[1]["elo"] and models[1]["error"] > 0
     assert (found["best"], models[2]["elo"]) == (B, None), "C was rated only with another search"
     monkeypatch.setattr(lines, "MODELS_MAX", 2)
     newest = (await ok(api.get("/training/progress?config=hex5_2p")))["models"]
-    assert [(one["generation"], one["model"]) for one in newest] == [(3, C), (4, ELSEWHERE)]
+    assert [(one["generation"], one["model"]) for one in newest] == [(3, C), (5, ELSEWHERE)]
 
 
 async def evaluate(api, work_id, candidate, opponent, **result):

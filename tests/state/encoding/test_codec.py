@@ -180,6 +180,7 @@ EVERY_OP_SINCE_7 = (
 """The commands that version 7 introduced or gave a new field."""
 
 EVERY_OP_SINCE_8 = (
+    ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
     ops.RestoreGame("nim", 1, "dev"),
 )  # fmt: skip
 """The commands that version 8 introduced or gave a new field."""
@@ -390,6 +391,7 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
 
 
 LOG_SINCE_8 = (
+    ops.PromoteModel("numbered_2p", bytes(32)),
     ops.AddGame("go", b"\x01" * 32, ("random",), (), b"\x80"),
     ops.AddGame("go", b"\x02" * 32, ("random",), (), b"\x80"),
 )

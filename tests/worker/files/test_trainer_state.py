@@ -20,8 +20,11 @@ KEY = "toy_2p:a"
 class Voter:
     def __init__(self, root):
         self.store, self.state, self.token = Store(root, free_bytes_min=0), None, 0
+        self.kept = []
 
     async def get(self, path, params=None):
+        if path.endswith("/states"):
+            return {"token": self.state["token"], "files": [*self.state["files"], *self.kept]}
         return {"items": [{"dataset": KEY}]} if path == "/datasets" else {"state": self.state}
 
 
@@ -100,6 +103,10 @@ async def test_replaced_files_are_deleted_after_a_delay_but_not_those_of_a_runni
     await sweeper.run()
     assert set(trainer.files.store.checkpoint_files()) == before
     monkeypatch.setattr(checkpoints, "REPLACED_STATE_KEPT_S", 0)
+    trainer.voter.kept = first
+    await sweeper.run()
+    assert set(trainer.files.store.checkpoint_files()) == before
+    trainer.voter.kept = []
     await sweeper.run()
     deleted = before - set(trainer.files.store.checkpoint_files())
     assert deleted == first - set(trainer.voter.state["files"]) and len(deleted) == 2

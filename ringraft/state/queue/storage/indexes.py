@@ -36,6 +36,9 @@ RETRY_BACKOFF = "RetryBackoff"
 SEQ_BITS = 56
 """A sort key holds the ``seq`` in this many low bits and the priority above them."""
 
+DECIDING_TYPES = ("training", "plan")
+"""The work types whose items lead to a new best model."""
+
 
 class ClassIndex:
     """For one (work type, variant, submitter): counts of unfinished and ready items, and ready ones by requirements."""
@@ -135,10 +138,16 @@ class Indexes:
         """campaign id -> ids of its live items."""
         self.loop_items: dict[str, dict[str, None]] = {}
         """loop id -> ids of its live items."""
+        self.deciding_items: dict[tuple[str, str], dict[str, None]] = {}
+        """(variant, experiment) -> ids of its live trainings and steps of plans."""
         self.kept_classes: dict[ClassKey, int] = {}
         """class -> number of campaigns that keep its fair-share record while it has no items."""
         self.rules: dict[str, dict[str, None]] = {}
         """class_key -> the training campaigns that have not ended."""
+        self.generations: dict[str, list[int]] = {}
+        """The key of a variant or an experiment -> the numbers of its generations, in rising order."""
+        self.model_generations: dict[tuple[str, bytes], list[int]] = {}
+        """(key, model) -> the generations that have this model, in rising order."""
         self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 
@@ -152,7 +161,7 @@ class Indexes:
         yield from self.group_counts.containers()
         # A class and its shapes refer to each other. Emptying this dictionary breaks the cycle.
         yield from (of_class.shapes for of_class in self.classes.values())
-        yield from (self.unique, self.groups, self.dependents, self.leases)
+        yield from (self.unique, self.groups, self.dependents, self.leases, self.model_generations)
         yield from self.campaign_items.values()
 
     # -- items -------------------------------------------------------------------------------------------------
@@ -278,6 +287,8 @@ class Indexes:
             self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
         if spec.id.startswith(LOOP_PREFIX):
             self.loop_items.setdefault(spec.id.partition(".")[0], {})[spec.id] = None
+        if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
+            self.deciding_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
@@ -307,6 +318,10 @@ class Indexes:
             del self.loop_items[loop_id := spec.id.partition(".")[0]][spec.id]
             if not self.loop_items[loop_id]:
                 del self.loop_items[loop_id]
+        if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
+            del self.deciding_items[key := (spec.new.class_key, spec.new.experiment)][spec.id]
+            if not self.deciding_items[key]:
+                del self.deciding_items[key]
         for name in spec.dependencies:
             waiting = self.dependents[name]
             del waiting[bisect_left(waiting, (spec.seq, spec.id))]

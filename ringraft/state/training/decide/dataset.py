@@ -20,8 +20,10 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Played, Totals, joined, key_of
+from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
-from ringraft.state.training.decide.promotion import GAMES, awaiting_recall, promote_in
+from ringraft.state.training.decide.generation import Ledger, without_states
+from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
 
@@ -85,10 +87,10 @@ def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: Ent
     if not 0 < len(files) <= STATE_FILES_MAX or any(len(sha256) != SHA256_BYTES for sha256 in files):
         message = f"trainer_state must have 1 to {STATE_FILES_MAX} files, each a SHA-256"
         return Rejected("invalid_field", message, (("/trainer_state", message),))
-    return {("dataset", dataset.key): _with_state(dataset, files, size_bytes, name, at)}
+    return {("dataset", dataset.key): with_state(dataset, files, size_bytes, name, at)}
 
 
-def _with_state(
+def with_state(
     dataset: DatasetRecord, files: tuple[bytes, ...], size_bytes: int, by: str, at: EntryContext
 ) -> DatasetRecord:
     token = at.index * TOKENS_PER_ENTRY + at.grants
@@ -189,23 +191,27 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
     if op.state:
-        dataset = _with_state(dataset, op.state, op.state_bytes, "", at)
+        dataset = with_state(dataset, op.state, op.state_bytes, "", at)
     records = _appended(tables, dataset, items)
     games = sum(one.games for one in items)
     for name in tables.indexes.rules.get(op.class_key, ()):
         if key_of(tables.campaigns[name].order) == key:
             tally = tables.tallies[name]
             records["tally", name] = replace(tally, fresh=min(tally.fresh + games, COUNT_MAX))
-    events: Sequence[PendingEvent] = ()
+    answer |= {"added": len(items), "offset": imports[op.source]}
     if op.models:
         records |= with_models(tables, key, op.models, (), at)
-    if op.best:
-        promotion = promote_in(tables, key, op.best, "", at)
-        if isinstance(promotion, Rejected):
-            return promotion
-        records, events = records | dict(promotion.records), promotion.events
-    answer |= {"added": len(items), "offset": imports[op.source]}
-    return Decision(Done(answer), events=events, records=records)
+    if (ledger := Ledger.of(tables, key)) is not None:
+        # The state is the newest training's, and the best model may be an older one.
+        models = op.models if op.best in (b"", *op.models) else (op.best, *op.models)
+        ledger.add_foreign(models, at, records["dataset", key] if op.state else None)
+        records |= ledger.records()
+    if not op.best:
+        return Decision(Done(answer), records=records)
+    promotion = promoted_by_user(tables, key, op.best, ledger, at)
+    if isinstance(promotion, Rejected):
+        return promotion
+    return Decision(Done(answer), promotion.items, promotion.events, records=records | dict(promotion.records))
 
 
 def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
@@ -241,5 +247,6 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
     if first_page < dataset.end_page:
         records["dataset", op.key] = replace(dataset, first_page=first_page)
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
+    records |= without_states(tables, op.key)
     records["dataset", op.key] = None
     return Decision(Done({"status": "deleted", "dataset": op.key}), records=records)

@@ -21,7 +21,7 @@ from ringraft.state.queue.decide.item import cancelled
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training import loops
+from ringraft.state.training import generations, loops
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, key_of
 from ringraft.state.training.decide import campaign
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
@@ -369,8 +369,9 @@ class _Loop:
         record, end = self.record, item.end
         assert end is not None
         model = trained_model(result, unpacked(end.artifacts))
-        if model is not None and end.then == loops.gate_id(record):
-            number, losses = record.trained + 1, [_number(result, "policy_loss"), _number(result, "value_loss")]
+        number = max(record.trained + 1, generations.newest(self._tables, record.key))
+        if model is not None and end.then == loops.gate_id(record, number):
+            losses = [_number(result, "policy_loss"), _number(result, "value_loss")]
             entry = {
                 "generation": number - 1,
                 "number": number,

@@ -14,7 +14,6 @@ import msgpack
 
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import unpacked
-from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
@@ -100,17 +99,6 @@ def promoted(tables: TrainingTables, item: Item, result: bytes | None, at: Entry
         message = f"another model of {class_key} was promoted meanwhile: the next attempt evaluates against it"
         return Rejected("conflict", message)
     return promote_in(tables, class_key, model, item.spec.work_id, at)
-
-
-@decides(ops.PromoteModel)
-def promote(tables: TrainingTables, op: ops.PromoteModel, at: EntryContext) -> Decision | Rejected:
-    if len(op.model) not in (0, MODEL_BYTES):
-        return Rejected("invalid_field", f"a model's SHA-256 must have {MODEL_BYTES} bytes, not {len(op.model)}")
-    found = promote_in(tables, op.class_key, op.model, "", at)
-    if isinstance(found, Rejected):
-        return found
-    found.key_lifetime = key_lifetime(tables, at)
-    return found
 
 
 def promote_in(

@@ -1,0 +1,119 @@
+"""Reads generations: the numbered models of a variant or an experiment, their origins and their kept states.
+
+The entry that completes a training gives its model the next number, whether a loop, a campaign or a user added the
+training. A model from elsewhere gets one when it is imported or promoted. Numbers only rise. A rollback deletes no
+generation: it marks those that do not lead to its target as *abandoned*.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Sequence
+
+from ringraft.state.model import Rejected
+from ringraft.state.queue.storage.indexes import Indexes
+from ringraft.state.training.records import AncestryRecord, GenerationRecord, Rollback, TrainingTables
+
+GENERATIONS_SINCE = 8
+
+Ranges = tuple[tuple[int, int], ...]
+"""(first, last) of each range of generations, in rising order."""
+
+
+def ancestry_of(tables: TrainingTables, key: str) -> AncestryRecord:
+    return tables.ancestries.get(key) or AncestryRecord(key)
+
+
+def newest(tables: TrainingTables, key: str) -> int:
+    """The highest generation so far; 0 before the first, and until those of an earlier release are recalled."""
+    ancestry = ancestry_of(tables, key)
+    return 0 if ancestry.awaits_recall else ancestry.newest
+
+
+def generation(tables: TrainingTables, key: str, number: int) -> GenerationRecord | None:
+    return tables.generations.get((key, number))
+
+
+def number_of(tables: TrainingTables, key: str, model: bytes) -> int:
+    """A model's generation; 0 if it is none of this key's.
+
+    If several trainings gave the same file, it is the first one that is not abandoned, or else the first.
+    """
+    numbers = tables.indexes.model_generations.get((key, model), ())
+    abandoned = ancestry_of(tables, key).abandoned
+    return next((one for one in numbers if not is_within(abandoned, one)), numbers[0] if numbers else 0)
+
+
+def numbers(tables: TrainingTables, key: str) -> Sequence[int]:
+    """The generations that have a record, oldest first."""
+    return tables.indexes.generations.get(key, ())
+
+
+def is_abandoned(tables: TrainingTables, key: str, number: int) -> bool:
+    return is_within(ancestry_of(tables, key).abandoned, number)
+
+
+def is_within(ranges: Ranges, number: int) -> bool:
+    at = bisect_left(ranges, number, key=lambda one: one[1])
+    return at < len(ranges) and ranges[at][0] <= number
+
+
+def abandoned_by(rollbacks: Sequence[Rollback]) -> Ranges:
+    """The generations that are abandoned after these rollbacks: those that the last target does not follow."""
+    ranges: list[tuple[int, int]] = []
+    followed: int | None = None
+    for one in reversed(rollbacks):
+        # A generation that came after a rollback goes on from that rollback's target.
+        if followed is None or followed > one.newest:
+            followed = one.to
+            ranges += [(one.to + 1, one.newest)] if one.to < one.newest else []
+    return tuple(reversed(ranges))
+
+
+def head(tables: TrainingTables, key: str) -> int:
+    """The newest generation that is not abandoned."""
+    ancestry = ancestry_of(tables, key)
+    last = ancestry.rollbacks[-1] if ancestry.rollbacks else None
+    return last.to if last is not None and last.newest == ancestry.newest else ancestry.newest
+
+
+def kept(tables: TrainingTables, key: str) -> list[int]:
+    """The generations whose trainer's state is kept, oldest first."""
+    return [number for _, number in ancestry_of(tables, key).kept]
+
+
+def to_go_on_from(tables: TrainingTables, key: str, number: int) -> GenerationRecord | Rejected:
+    """The generation, if a rollback or a fork can go on from it. A refusal names the nearest ones that can."""
+    ancestry, found = ancestry_of(tables, key), generation(tables, key, number)
+    if ancestry.awaits_recall:
+        return Rejected("upgrading", f"the generations of {key} are being read from the archive: try again shortly")
+    if found is None:
+        known = numbers(tables, key)
+        hint = f"its generations are {known[0]} to {known[-1]}" if known else "it has no models yet"
+        return Rejected("not_found", f"{key} has no generation {number}: {hint}")
+    if found.state or not found.has_state:
+        return found
+    others = kept(tables, key)
+    at = bisect_left(others, number)
+    nearest = others[max(0, at - 1) : at + 1]
+    why = "is no longer kept" if found.work_id else "is not known, because its model was trained elsewhere"
+    hint = "no generation has one; 'ringraft model promote' changes only the best model"
+    if nearest:
+        hint = f"the nearest {'ones that have one are' if nearest[1:] else 'that has one is'} "
+        hint += " and ".join(map(str, nearest))
+    message = f"the trainer's state of generation {number} of {key} {why}: {hint}"
+    return Rejected("conflict", message, members={"nearest": nearest})
+
+
+def index_generation(indexes: Indexes, old: GenerationRecord | None, new: GenerationRecord | None) -> None:
+    """Index a generation that is added or removed. Its model never changes."""
+    if old is None and new is not None:
+        insort(indexes.generations.setdefault(new.key, []), new.number)
+        insort(indexes.model_generations.setdefault((new.key, new.model), []), new.number)
+    elif old is not None and new is None:
+        indexes.generations[old.key].remove(old.number)
+        if not indexes.generations[old.key]:
+            del indexes.generations[old.key]
+        indexes.model_generations[old.key, old.model].remove(old.number)
+        if not indexes.model_generations[old.key, old.model]:
+            del indexes.model_generations[old.key, old.model]

@@ -1,0 +1,47 @@
+"""Generations as the API shows them."""
+
+from __future__ import annotations
+
+from ringraft.responses.training import Branches, Generation, GenerationRange
+from ringraft.state.records import GenerationRecord
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.view import rfc3339, window_view
+
+
+def generation_view(tables: Tables, one: GenerationRecord) -> Generation:
+    return {
+        "generation": one.number,
+        "model": one.model.hex(),
+        "created_at": rfc3339(one.wall_ms),
+        "work_id": one.work_id or None,
+        "node": one.node_id or None,
+        "version": one.game_version or None,
+        "parent": one.parent_model.hex() if one.parent_model not in (b"", one.model) else None,
+        "parent_generation": one.parent or None,
+        "parent_config": (one.parent_key or one.key) if one.parent else None,
+        "through": "state" if one.is_from_state else "model" if one.parent_model else None,
+        "window": None if one.span is None else window_view(one.span),
+        "has_state": bool(one.state),
+        "can_roll_back": bool(one.state) or not one.has_state,
+        "is_abandoned": generations.is_abandoned(tables, one.key, one.number),
+    }
+
+
+def abandoned_view(tables: Tables, key: str) -> list[GenerationRange]:
+    return [{"first": first, "last": last} for first, last in generations.ancestry_of(tables, key).abandoned]
+
+
+def branches_view(tables: Tables, key: str) -> Branches:
+    best = tables.configs[key].model if key in tables.configs else b""
+    return {
+        "generation": generations.number_of(tables, key, best) or None,
+        "newest_generation": generations.newest(tables, key),
+        "abandoned": abandoned_view(tables, key),
+        "kept_states": generations.kept(tables, key),
+        "rollbacks": [
+            {"to": one.to, "left": one.left, "at": rfc3339(one.wall_ms), "by": one.by or None,
+             "keep_games": one.keeps_games}
+            for one in generations.ancestry_of(tables, key).rollbacks
+        ],
+    }  # fmt: skip
