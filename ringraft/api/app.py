@@ -11,6 +11,7 @@ from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
 from ringraft.api.cluster import (
     dashboard,
+    distrust,
     election,
     events,
     gossip,
@@ -86,6 +87,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *election.routes(),
         *locks.routes(submission.limits),
         *nodes.routes(),
+        *distrust.routes(),
         *joining.routes(),
         *gossip.routes(),
         *plans.routes(),

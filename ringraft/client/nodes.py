@@ -47,6 +47,18 @@ class Nodes(Subject):
         """Give work again to a node that is drained or out of service."""
         return await self._write("/admin/undrain", {"node_id": node_id}, key)
 
+    async def distrust(
+        self, node_id: str, *, since: str | None = None, why: str | None = None, dry_run: bool = False,
+        key: str | None = None,
+    ) -> admin.TrustChanged:  # fmt: skip
+        """Give a worker no more items, and take out its games and results, or those ``since`` an RFC 3339 time."""
+        body = given(node_id=node_id, since=since, why=why, dry_run=dry_run or None)
+        return await self._write("/admin/distrust", body, key)
+
+    async def trust(self, node_id: str, *, dry_run: bool = False, key: str | None = None) -> admin.TrustChanged:
+        """Undo ``distrust``. Cancelled follow-ups stay cancelled, and a rented machine is still given back."""
+        return await self._write("/admin/trust", given(node_id=node_id, dry_run=dry_run or None), key)
+
     async def settings(self) -> admin.Config:
         """The settings and their origins, without secrets."""
         return await self._get("/admin/config")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.client.subject import Subject, part
+from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
     from ringraft.responses import training
@@ -53,10 +53,27 @@ class Datasets(Subject):
         return await self._get(f"/datasets/{part(dataset)}")
 
     async def items(
-        self, dataset: str, *, first: int | None = None, end: int | None = None, born: int | None = None
-    ) -> training.DatasetItems:
-        """One page of its self-play items with their files. The answer's ``next`` is the next page's ``first``."""
-        return await self._get(f"/datasets/{part(dataset)}/items", first=first, end=end, born=born)
+        self, dataset: str, *, first: int | None = None, end: int | None = None, born: int | None = None,
+        excluded: bool = False,
+    ) -> training.DatasetItems:  # fmt: skip
+        """One page of its self-play items with their files and origins, and with ``excluded`` the excluded ones too.
+
+        The answer's ``next`` is the next page's ``first``.
+        """
+        path = f"/datasets/{part(dataset)}/items"
+        return await self._get(path, first=first, end=end, born=born, excluded=excluded or None)
+
+    async def exclude(self, dataset: str, *, key: str | None = None, **fields: Any) -> training.ExclusionChanged:
+        """Keep the games that meet all the given conditions out of every window from now on.
+
+        They are ``node``, ``item``, ``file``, ``generations`` (first, last) and ``version``. It also takes ``why`` and
+        ``dry_run``.
+        """
+        return await self._write(f"/datasets/{part(dataset)}/exclude", given(**fields), key)
+
+    async def include(self, dataset: str, *, key: str | None = None, **fields: Any) -> training.ExclusionChanged:
+        """Undo ``exclude``, with the same fields."""
+        return await self._write(f"/datasets/{part(dataset)}/include", given(**fields), key)
 
     async def add(self, dataset: str, source: str, **fields: Any) -> training.Imported:
         """Add uploaded games or models. The fields are those of ``POST /datasets/{dataset}/import``."""

@@ -13,11 +13,13 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from ringraft.state.model import RUN_TYPE, WindowSize
+from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
+from ringraft.state.training.exclusions import filter_of
+from ringraft.state.training.pages import items_of
 
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
@@ -25,7 +27,6 @@ SLICE_S: Final = 0.002
 """Time spent on scanning before yielding to the event loop."""
 PAGE_ITEMS: Final = 32
 """Items that are read from the state at once."""
-WINDOW_FILES_AT_ONCE: Final = 256
 STAGE_TYPES: Final = frozenset({"selfplay", "training", "evaluation", "plan"})
 STAGE_INPUTS: Final = ("model", "candidate", "opponent", "files")
 """The fields of a game's item that name its inputs."""
@@ -104,7 +105,10 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
             yield from _of_item(item)
             if (span := item.spec.new.span) is not None:
                 kind, by = OTHER if item.end else GAMES, f"older games in the window of item {item.spec.work_id}"
-                window = _Window(span[1][0], span[2][0], kind, by)
+                # A retry gets the window that the exclusions of then leave.
+                renewed = item if item.state is COMPLETED else datasets.with_current_window(tables, item)
+                first = min(span[1][0], (renewed.spec.new.span or span)[1][0])
+                window = _Window(first, span[2][0], kind, by)
                 trainings.setdefault(datasets.key_of(item.spec.new), []).append(window)
         after_seq = page[-1].spec.seq
         yield NOTHING
@@ -131,10 +135,16 @@ def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Itera
             windows.append(one._replace(first=max(one.first, done), end=min(one.end, oldest)))
             done = max(done, one.end)
     for window in (one for one in windows if one.first < one.end):
-        played = datasets.listed(tables, dataset, window.first, window.end)
-        files = (sha256.hex() for _, one in played for sha256, _ in one.files)
-        while some := tuple(islice(files, WINDOW_FILES_AT_ONCE)):
-            yield Reference(window.kind, window.by, some)
+        # An excluded file stays while a window reaches past it, so that it can be included again. It is not needed.
+        for page in datasets.pages_of(tables, dataset, window.first, window.end):
+            rules = filter_of(tables, dataset)
+            flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
+            files: tuple[list[str], list[str]] = ([], [])
+            for number, played in enumerate(items_of(page)):
+                if window.first <= page.before[0] + number < window.end:
+                    files[flags[number] if flags else 0].extend(sha256.hex() for sha256, _ in played.files)
+            yield Reference(window.kind, window.by, files[0])
+            yield _possible(files[1])
 
 
 def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:

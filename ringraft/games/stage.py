@@ -10,7 +10,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -24,7 +24,7 @@ from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE
-from ringraft.worker.files.window import unpack_overflow
+from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Note, Steps
@@ -231,7 +231,7 @@ def _selfplay(item: _Item) -> Result:
 
 def _training(item: _Item) -> Result:
     files, missing = item.task.window(), item.config.get("files_missing", [])
-    files_list, files_dir, used = item.run_dir / WINDOW_FILE, item.run_dir / "files", item.stage.placeholders
+    files_list, files_dir, used = item.run_dir / WINDOW_FILE, item.run_dir / LINKS_DIRECTORY, item.stage.placeholders
     if files is None:
         files, missing = _named_files(item)
         files_list.write_bytes(b"".join(os.fsencode(path.absolute()) + b"\n" for path in files))
@@ -365,17 +365,10 @@ def _kept(staged: Path, directory: Path) -> Path:
     return path
 
 
-def _link_all(files: Iterable[Path], directory: Path) -> None:
-    """Put ``files`` into one new directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``."""
+def _link_all(files: Sequence[Path], directory: Path) -> None:
+    """Put ``files`` into one new directory."""
     directory.mkdir()
-    numbers: dict[str, int] = {}
-    taken: set[str] = set()
-    for path in files:
-        name, dot = path.name, (path.name + ".").index(".", 1)
-        while name in taken:
-            numbers[path.name] = numbers.get(path.name, 1) + 1
-            name = f"{path.name[:dot]}-{numbers[path.name]}{path.name[dot:]}"
-        taken.add(name)
+    for path, name in zip(files, link_names(files), strict=True):
         try:
             os.link(path, f"{directory}/{name}")
         except OSError:  # Another file system, or another user's file.

@@ -86,10 +86,20 @@ def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Itera
 
 def drained_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
     up = (one.member.node_id.lower() for one in machines if one.is_up)
-    if records := [tables.drained[name] for name in up if name in tables.drained]:
+    if records := [tables.drained[name] for name in up if name in tables.drained and name not in tables.distrusts]:
         cause = f"drained, so given no work: {listed([one.node_id for one in records])}"
         fix, since_ms = f"run ringraft node undrain {records[0].node_id}", min(one.since_wall_ms for one in records)
         yield Problem("nodes_drained", "", INFO, cause, f"to go on, {fix}", page_of("machines", q="drained"), since_ms)
+
+
+def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
+    """Those that are up. The datasets go on listing the others."""
+    for machine in machines if tables.distrusts else ():
+        if machine.is_up and (one := tables.distrusts.get(machine.member.node_id.lower())) is not None:
+            cause = f"{one.node_id} is distrusted, so it gets no work, and its games and results do not count"
+            fix, page = f"stop it, or run ringraft node trust {one.node_id}", page_of("machines", node=one.node_id)
+            cause += f": {one.why}" if one.why else ""
+            yield Problem("node_distrusted", one.node_id, INFO, cause, fix, page, one.wall_ms)
 
 
 def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:

@@ -13,9 +13,10 @@ from ringraft.base.outcomes import verdict_text
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, Health, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR, Totals, default_size, key_of, window_start
+from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, window_of
+from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.lines import read_lines, verdict_of
@@ -29,6 +30,7 @@ WASTING_TRAININGS_MIN: Final = 3
 """Fewer trainings that missed games may follow an import or an outage of the trainer."""
 TIMES_TRAINED_MAX: Final = 100
 """Chosen high, so that a trainer with ten epochs and a window of several generations gets no warning."""
+EXCLUDED_MIN: Final = 20
 REPEATS_MIN: Final = 3
 REPEATED_SHARE_MIN: Final = 1 / 3
 """A small game repeats by chance now and then."""
@@ -63,6 +65,11 @@ class Training:
         return health_of(self.tables.datasets.get(self.key))
 
     @property
+    def game(self) -> str:
+        """Its dataset as the commands of ``ringraft dataset`` take it."""
+        return self.key.replace(SEPARATOR, " --name ")
+
+    @property
     def version(self) -> int:
         """The current version of its game; 0 unless that is registered."""
         game = self.tables.games.get(game_name(self.key.partition(SEPARATOR)[0]))
@@ -72,8 +79,7 @@ class Training:
     def window_games(self) -> int:
         """The games that a training would get now."""
         dataset = self.tables.datasets[self.key]
-        start = window_start(self.tables, dataset, dataset.window or default_size(self.tables))
-        return Totals(*dataset.totals).since(start).games
+        return window_of(self.tables, dataset, dataset.window or default_size(self.tables)).totals.games
 
     def problem(
         self, kind: str, severity: Severity, title: str, cause: str, fix: str, since_ms: int | None = None, *keys: str
@@ -107,7 +113,10 @@ def trainings(tables: Tables) -> list[Training]:
 
 def of_training(tables: Tables) -> Iterator[Problem]:
     """The problems that the state shows."""
-    checks = (_input_ignored, _diverged, _games_repeat, _games_wasted, _games_worn_out, _gate_rejects)
+    checks = (
+        _input_ignored, _diverged, _bad_file, _games_excluded, _games_repeat, _games_wasted, _games_worn_out,
+        _gate_rejects,
+    )  # fmt: skip
     return filter(None, (check(one) for one in trainings(tables) for check in checks))
 
 
@@ -133,6 +142,33 @@ def _diverged(training: Training) -> Problem | None:
     if training.loop is not None:
         fix += f", and change a parameter with ringraft loop set {training.loop.loop_id} 'params={{\"NAME\": VALUE}}'"
     return training.problem("training_diverged", ERROR, "has diverged", cause, fix, found.since_wall_ms)
+
+
+def _bad_file(training: Training) -> Problem | None:
+    excluded = {one.selection.file for one in rules_of(training.tables, training.key)}
+    if not training.health.suspects or (found := training.health.suspects[-1]).sha256 in excluded:
+        return None
+    cause = f"{found.work_id} may have failed on {found.name}, the file {found.sha256.hex()}"
+    fix = f"read ringraft work logs {found.work_id}; if the file is damaged, run ringraft dataset exclude "
+    fix += f"{training.game} --file {found.sha256.hex()}"
+    if training.loop is not None and training.loop.state == FAILED:
+        fix += f", and then ringraft loop resume {training.loop.loop_id}"
+    since_ms, key = found.since_wall_ms, found.sha256.hex()
+    return training.problem("training_fails_on_file", ERROR, "cannot train", cause, fix, since_ms, key)
+
+
+def _games_excluded(training: Training) -> Problem | None:
+    """An exclusion of the current version or the best model also covers every game that is played from now on."""
+    tables, dataset = training.tables, training.tables.datasets.get(training.key)
+    if not training.is_running or dataset is None or not (rules := rules_of(tables, training.key)):
+        return None
+    end, newest_ms = dataset.totals[0], max(one.wall_ms for one in rules)
+    newest, covered = list(listed(tables, dataset, max(0, end - EXCLUDED_MIN), end)), filter_of(tables, dataset)
+    if len(newest) < EXCLUDED_MIN or not all(one[1].wall_ms > newest_ms and covered.excludes(*one) for one in newest):
+        return None
+    cause = f"the last {EXCLUDED_MIN} self-play items were excluded as they arrived, so trainings get no new games"
+    fix = f"see ringraft dataset show {training.game}; include them again, or change the model or the code that plays"
+    return training.problem("games_excluded", WARNING, "plays games that are excluded", cause, fix)
 
 
 def _games_repeat(training: Training) -> Problem | None:

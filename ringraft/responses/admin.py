@@ -3,6 +3,7 @@
 from typing import Any, Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Time
+from ringraft.responses.training import Totals
 
 TokenRole = Literal["admin", "developer", "submitter", "worker", "reader", "peer", "join"]
 
@@ -142,3 +143,40 @@ class AuditEntry(TypedDict):
 
 class Audited(TypedDict):
     number: int
+
+
+class Distrust(TypedDict):
+    node_id: str
+    since: Time | None
+    """Null if nothing that it has completed counts."""
+    at: Time
+    by: str
+    why: str
+
+
+class DatasetOfNode(TypedDict):
+    dataset: str
+    played: Totals
+    changed: Totals
+    """The part of `played` that this request excludes or includes."""
+    models: list[int]
+    rollback: str | None
+
+
+class MachineOfNode(TypedDict):
+    pool: str
+    host: str | None
+
+
+class TrustChanged(TypedDict):
+    status: Literal["distrusted", "trusted"]
+    node_id: str
+    dry_run: bool
+    was_distrusted: bool
+    since: Time | None
+    released: int
+    cancelled: int
+    datasets: list[DatasetOfNode]
+    machine: MachineOfNode | None
+    join_token: str | None
+    """The id of the join token that enrolled it, if that can enrol it again under another name."""

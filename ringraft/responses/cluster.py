@@ -2,6 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
+from ringraft.responses.admin import Distrust
 from ringraft.responses.parts import Digest, Json, Store, Time, VoterStatus
 
 NodeState = Literal["alive", "suspect", "dead", "left"]
@@ -35,6 +36,7 @@ class Peer(KnownNode):
     """As the node reported them."""
     reachable_via: Literal["direct", "relay"]
     drained: bool | None
+    distrusted: NotRequired[Distrust]
     out_of_service: NotRequired[list[OutOfService]]
 
 
@@ -129,6 +131,7 @@ class ClusterSummary(Leadership):
     state_digest: Digest | None
     work: WorkCounts
     drained: list[DrainedNode]
+    distrusted: list[Distrust]
     out_of_service: list[OutOfService]
     leases: int
     background_loops: Any
@@ -320,6 +323,7 @@ class MachineGpu(GpuMeasures):
 
 class Machine(KnownNode, Loads):
     drained: bool
+    distrusted: Distrust | None
     unhealthy: str | None
     last_seen_s: float | None
     cost_per_hour: float | None

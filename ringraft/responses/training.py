@@ -161,10 +161,43 @@ class GamesUsed(UseRatios):
     recent: RecentUse
 
 
+class Exclusion(TypedDict):
+    """It covers the items that meet all of its conditions that are not null."""
+
+    node: str | None
+    item: str | None
+    file: str | None
+    file_name: str | None
+    generations: list[int] | None
+    version: int | None
+    since: Time | None
+    is_distrust: bool
+    at: Time
+    by: str
+    why: str
+
+
+class ExclusionChanged(TypedDict):
+    status: Literal["excluded", "included"]
+    dataset: str
+    dry_run: bool
+    file: str | None
+    changed: Totals
+    excluded: Totals
+    """All that is excluded afterwards."""
+    left_games: int
+    has_changed_rules: bool
+    still_excluded: Totals
+    """The selected items that other exclusions still cover after an `include`."""
+    still_excluded_by: list[Exclusion]
+
+
 class Dataset(DatasetRow):
     window: Window
     window_size: WindowLimits
     unlisted: Totals
+    excluded: Totals
+    exclusions: list[Exclusion]
     model: str | None
     trained: list[str]
     state: TrainerState | None
@@ -181,6 +214,13 @@ class PlayedItem(TypedDict):
     rows: int
     time_ms: int
     files: list[PlayedFile]
+    work_id: str | None
+    node: str | None
+    model: str | None
+    generation: int | None
+    version: int | None
+    position: int
+    excluded: bool
 
 
 class DatasetItems(TypedDict):

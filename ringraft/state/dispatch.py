@@ -7,7 +7,7 @@ from types import FunctionType
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.cluster.decide import audit, credential, drain, enrolment, limits, node, voter
+from ringraft.state.cluster.decide import audit, credential, distrust, drain, enrolment, limits, node, voter
 from ringraft.state.encoding.versions import COMMANDS
 from ringraft.state.model import Rejected
 from ringraft.state.notices import decide as notice
@@ -29,14 +29,25 @@ from ringraft.state.queue.decide import (
 from ringraft.state.queue.decision import Decision, EntryContext
 from ringraft.state.schedules import decide as schedule
 from ringraft.state.tables import Tables
-from ringraft.state.training.decide import campaign, choice, dataset, factor, file, game, generation, loop, promotion
+from ringraft.state.training.decide import (
+    campaign,
+    choice,
+    dataset,
+    exclusion,
+    factor,
+    file,
+    game,
+    generation,
+    loop,
+    promotion,
+)
 
 Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
-    *(audit, credential, drain, enrolment, limits, node, voter),
-    *(campaign, choice, dataset, factor, file, game, generation, loop, promotion),
+    *(audit, credential, distrust, drain, enrolment, limits, node, voter),
+    *(campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion),
     *(pool, schedule, notice),
 )
 """The modules that have functions marked ``@decides``."""

@@ -266,6 +266,10 @@ class StateMachine:
                 tables.forget_matches()
             elif kind == "worker_fault":
                 tables.worker_counts.clear()
+            elif kind == "distrust":
+                tables.filters.clear()
+            elif kind == "exclusions" or (kind == "dataset" and record is None):
+                tables.filters.pop(name, None)
 
     def _put_others(self, decision: Decision, at: EntryContext) -> None:
         tables, indexes = self._tables, self._tables.indexes

@@ -230,7 +230,7 @@ WindowSize = tuple[int, int, int]
 """The (games, items, files) that a window holds at least."""
 
 Sums = tuple[int, int, int, int, int]
-"""(items, games, rows, files, bytes), as ``datasets.Totals`` is stored."""
+"""(items, games, rows, files, bytes), as ``pages.Totals`` is stored."""
 
 Span = tuple[int, Sums, Sums]
 """A fixed window: ``DatasetRecord.born``, and the dataset's totals before the window and at its end."""
@@ -279,6 +279,8 @@ class NewItem:
     """The window as it was when the item was added. Only the state machine sets it."""
     has_state: Annotated[bool, Since(7)] = False
     """Whether it is a training that continues the trainer's state of its dataset. It is set together with ``game``."""
+    left_out: Annotated[Sums | None, Since(8)] = None
+    """The sums over the excluded items within ``span``. Both are renewed at a grant if the exclusions have changed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from ringraft.state.pools import decide as pool
 from ringraft.state.pools.machines import LEAVING
 from ringraft.state.pools.records import PoolTables
 from ringraft.state.queue.decision import EntryContext, RecordId
+from ringraft.state.queue.records import DistrustRecord
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training.answers import Answers
 from ringraft.state.training.campaigns import index_campaign
@@ -39,7 +40,12 @@ class Tables(NoticeTables, Answers, PoolTables):
     def after_copying(self, formation_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
         return pool.of_copy(self, formation_id, at) | notice.of_copy(self)
 
+    def after_distrust(self, record: DistrustRecord, at: EntryContext) -> Mapping[RecordId, Any]:
+        return pool.of_distrust(self, record, at)
+
     def why_stays_drained(self, node_id: str) -> str | None:
+        if node_id.lower() in self.distrusts:
+            return f"{node_id} is distrusted: run ringraft node trust {node_id}"
         machine = self.machines.get(node_id.lower())
         if machine is None or machine.state not in LEAVING:
             return None

@@ -20,13 +20,13 @@ from ringraft.responses.work import (
     SavedFiles,
     WorkItem,
 )
-from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, Span, WorkState
+from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.storage.item_codec import unpack_untouched
 from ringraft.state.records import Checkpoint, Cost, Item, Save, member_on, needs_code
 from ringraft.state.tables import Tables
 from ringraft.state.times import rfc3339 as rfc3339
-from ringraft.state.training.datasets import Totals, key_of
+from ringraft.state.training.datasets import Totals, Window, key_of
 
 PAGE_SCAN_MAX = 10_000
 """The most items examined for one page."""
@@ -112,7 +112,7 @@ def item(one: Item, token: int | None = None) -> WorkItem:
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
     if new.experiment or new.span is not None or new.has_state:
-        window = None if new.span is None else window_view(new.span)
+        window = None if new.span is None else window_view(Window(new.span, new.left_out))
         shown["game_dataset"] = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
         if new.has_state:
             shown["game_dataset"]["has_state"] = True
@@ -153,11 +153,12 @@ def totals_view(totals: Totals) -> training.Totals:
     return {"items": items, "games": games, "rows": rows, "files": files, "bytes": size}
 
 
-def window_view(span: Span) -> training.Window:
+def window_view(window: Window) -> training.Window:
     """A window: its size, its positions in the dataset, and the dataset's totals at its end."""
+    span = window.span
     start, end = Totals(*span[1]), Totals(*span[2])
     return {
-        **totals_view(end.since(start)),
+        **totals_view(window.totals),
         "born": span[0],
         "first": start.items,
         "end": end.items,

@@ -14,8 +14,8 @@ from ringraft.responses.scheduling import (
 from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import idle_because
-from ringraft.state.training.datasets import key_of, size_of, span_of
-from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked, window_view
+from ringraft.state.training.datasets import key_of, size_of, window_of
+from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
 from ringraft.training.ratings.statistics import Sprt, Tally
 
 TRAINING = "training"
@@ -73,7 +73,7 @@ def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> 
         "cooldown_s": seconds(order.cooldown_ms),
         "window": order.window,
         "new_games": tally.fresh - (tally.taken if tally.open else 0),
-        "files": window_view(span_of(tables, dataset, size_of(order)))["files"] if dataset else len(tally.files),
+        "files": window_of(tables, dataset, size_of(order)).totals.files if dataset else len(tally.files),
     }
     if order.window_games:
         rule["window_games"] = order.window_games

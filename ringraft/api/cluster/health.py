@@ -6,6 +6,7 @@ import time
 from typing import cast
 
 import ringraft
+from ringraft.api.cluster.distrust import distrust_view
 from ringraft.api.cluster.machines import shown_state
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.partition import is_cut_off, local_leader_id, voter_ids
@@ -199,6 +200,7 @@ def cluster_status(call: Call) -> ClusterStatus:
         "state_digest": None,
         "work": {"by_state": {}, "by_type": {}},
         "drained": [],
+        "distrusted": [],
         "out_of_service": [],
         "leases": 0,
         "background_loops": {},
@@ -235,6 +237,7 @@ def _with_log(call: Call, body: ClusterSummary) -> ClusterSummary:
             {"node_id": one.node_id, "since": rfc3339(one.since_wall_ms), "by": one.by}
             for one in machine.tables.drained.values()
         ],
+        "distrusted": [*map(distrust_view, machine.tables.distrusts.values())],
         "out_of_service": out_of_service(machine.tables),
         "leases": sum(work["leases_by_node"].values()),
         "config_version": machine.tables.config_version,
@@ -325,6 +328,8 @@ def _peer(call: Call, member: Member) -> Peer:
     if call.service.has_log:
         tables = call.node.replica.machine.tables
         view["drained"], view["state"] = call.node.replica.is_drained(member.node_id), shown_state(tables, member)
+        if (distrust := tables.distrusts.get(member.node_id.lower())) is not None:
+            view["distrusted"] = distrust_view(distrust)
         if faults := out_of_service(tables, member.node_id):
             view["out_of_service"] = faults
     return view

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import cast
 
+from ringraft.api.cluster.distrust import distrust_view
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.usage import NO_GPU, SPAN_MAX_S, SUMS, Report
 from ringraft.auth.principals import Role
@@ -49,6 +50,7 @@ def shown_state(tables: Tables, member: Member) -> NodeState:
 def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float]]) -> cluster.Machine:
     member, tables = machine.member, call.node.replica.machine.tables
     leases = tables.indexes.leases.get(member.node_id.lower(), ())
+    distrust = tables.distrusts.get(member.node_id.lower())
     return {
         "node_id": member.node_id,
         "state": shown_state(tables, member),
@@ -56,6 +58,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
         "version": member.version,
         "last_seen_s": member.last_seen_s,
         "drained": call.node.replica.is_drained(member.node_id),
+        "distrusted": None if distrust is None else distrust_view(distrust),
         "out_of_service": out_of_service(tables, member.node_id),
         "unhealthy": str(member.resources[HEALTH_FAULT_KEY]) if member.resources.get(HEALTH_FAULT_KEY) else None,
         "cpu_percent": figure(member.resources.get("cpu_percent")),

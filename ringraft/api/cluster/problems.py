@@ -48,6 +48,7 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from nodes.workers_out_of_service(tables, found)
     yield from nodes.workers_down(tables, found)
     yield from nodes.drained_nodes(tables, found)
+    yield from nodes.distrusted_nodes(tables, found)
 
 
 def of_files(service: Service, tables: Tables) -> Iterator[Problem]:

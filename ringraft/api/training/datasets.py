@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.server import game_catalog
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
 from ringraft.api.server.verbs import Body
-from ringraft.api.training import variants
+from ringraft.api.training import exclusions
+from ringraft.api.training.dataset_names import NAMED, NAMES_SHOWN, dataset_of, key_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import ID, ID_CHARS_MAX, INTEGER_MAX, Array, Checker, Field, Integer, Nullable, Object, String
+from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Nullable, Object, String
 from ringraft.responses.parts import Items
 from ringraft.responses.training import (
     Dataset,
@@ -20,7 +20,6 @@ from ringraft.responses.training import (
     DatasetItems,
     DatasetRow,
     Imported,
-    PlayedFile,
     PlayedItem,
     StatesInUse,
     TrainerState,
@@ -32,15 +31,18 @@ from ringraft.state.records import DatasetRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals
-from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX
+from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.health import use_view
+from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of
 from ringraft.state.view import rfc3339, totals_view, window_view
 from ringraft.training.plan_item import WORK_TYPE
 
 PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
-NAMES_SHOWN = 10
+PAGES_MAX = 100
+"""It also ends after this many stored pages, so it may be empty where games are excluded."""
 SHA256 = String(64, 64, "^[0-9a-f]{64}$", "a SHA-256")
 AMOUNT = Integer(0, COUNT_MAX)
 POSITION = Integer(0, INTEGER_MAX)
@@ -51,6 +53,11 @@ PLAYED = Object(
         "rows": Field(AMOUNT, "Default: 0."),
         "time_ms": Field(POSITION, "When they were played, in milliseconds since 1970. Default: now."),
         "files": Field(Array(FILE, IMPORT_FILES_MAX), required=True),
+        "work_id": Field(Nullable(String(ORIGIN_CHARS_MAX)), "Its origin, like the next four, as an export has it."),
+        "node": Field(Nullable(String(ORIGIN_CHARS_MAX))),
+        "model": Field(Nullable(SHA256)),
+        "generation": Field(Nullable(AMOUNT)),
+        "version": Field(Nullable(AMOUNT)),
     }
 )
 IMPORT = Object(
@@ -72,42 +79,6 @@ IMPORT = Object(
         "state": Field(Nullable(TRAINER_STATE), "The trainer's state, as a packed directory."),
     }
 )
-_is_id = Checker(ID).accepts
-
-
-def _key(call: Call) -> str:
-    """The key of the dataset that the path names. A game's name stands for its default variant. Raises Problem."""
-    tables, given = call.node.replica.machine.tables, call.params["dataset"]
-    name, separator, experiment = given.partition(SEPARATOR)
-    if separator and not _is_id(experiment):
-        rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
-        raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of an experiment: {rule}")
-    if given in tables.datasets:
-        return given
-    key = variants.resolved(tables, given)
-    variant, game = key.partition(SEPARATOR)[0], name.rpartition("_")[0] if key == given else name
-    if key not in tables.datasets and variant not in tables.configs:
-        found = variants.find_game(tables, game)
-        if found is None:
-            raise Problem("not_found", game_catalog.why_unknown(tables, game))
-        if found.players and int(variant.rpartition("_")[2][:-1]) not in found.players:
-            raise Problem(
-                "not_found", f"{game} is for {' or '.join(map(str, found.players))} players, unlike {variant}"
-            )
-    return key
-
-
-def _dataset(call: Call) -> DatasetRecord:
-    """The dataset that the path names. That of a variant without games is empty. Raises Problem."""
-    tables, key = call.node.replica.machine.tables, _key(call)
-    if tables.version < datasets.DATASETS_SINCE:
-        raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
-    variant, _, experiment = key.partition(SEPARATOR)
-    if experiment and key not in tables.datasets:
-        known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
-        hint = f"its experiments are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
-        raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
-    return tables.datasets.get(key) or DatasetRecord(key, 0)
 
 
 def why_no_windows(tables: Tables) -> str | None:
@@ -129,7 +100,7 @@ def _row(dataset: DatasetRecord) -> DatasetRow:
     }
 
 
-def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None) -> Dataset:
+def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None, excluded: Totals) -> Dataset:
     size = size or dataset.window or datasets.default_size(tables)
     best, lineage = tables.configs.get(dataset.key), tables.lineages.get(dataset.key)
     state: TrainerState = {
@@ -142,9 +113,11 @@ def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None) -> Da
     }
     return {
         **_row(dataset),
-        "window": window_view(datasets.span_of(tables, dataset, size)),
+        "window": window_view(datasets.window_of(tables, dataset, size)),
         "window_size": {"games": size[0], "items": size[1], "files": size[2]},
         "unlisted": totals_view(datasets.unlisted(tables, dataset)),
+        "excluded": totals_view(excluded),
+        "exclusions": exclusions.rules_view(tables, rules_of(tables, dataset.key)),
         "model": best.model.hex() if best is not None and best.model else None,
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
         "state": state if dataset.state else None,
@@ -158,12 +131,14 @@ async def list_datasets(call: Call) -> Items[DatasetRow]:
 
 
 async def show(call: Call) -> Dataset:
-    return _view(call.node.replica.machine.tables, _dataset(call), window_size(call.query))
+    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
+    excluded = await exclusions.count(tables, dataset, filter_of(tables, dataset))
+    return _view(call.node.replica.machine.tables, dataset_of(call), window_size(call.query), excluded)
 
 
 async def states(call: Call) -> StatesInUse:
     """Return the files of the present and the kept states. A fork shares them, so all experiments count."""
-    tables, dataset = call.node.replica.machine.tables, _dataset(call)
+    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
     variant, files = dataset.key.partition(SEPARATOR)[0], set[bytes]()
     for key in (one for one in tables.datasets if one.partition(SEPARATOR)[0] == variant):
         files.update(tables.datasets[key].state)
@@ -172,20 +147,47 @@ async def states(call: Call) -> StatesInUse:
 
 
 async def items(call: Call) -> DatasetItems:
-    """Return a page of a dataset's items, oldest first."""
-    tables, dataset = call.node.replica.machine.tables, _dataset(call)
+    """Return a page of a dataset's items, oldest first. Workers of every release read their windows here."""
+    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
     if call.query.get("born", dataset.born) != dataset.born:
         raise Problem("not_found", f"the dataset {dataset.key} that had this window was deleted")
     rows: list[PlayedItem] = []
-    files = 0
-    end = call.query.get("end", dataset.totals[0])
-    for position, one in datasets.listed(tables, dataset, call.query.get("first", 0), end):
-        if max(files, len(rows)) >= PAGE_FILES:
-            return {"items": rows, "next": position}
-        own: list[PlayedFile] = [{"sha256": sha256.hex(), "bytes": size} for sha256, size in one.files]
-        rows.append({"games": one.games, "rows": one.rows, "time_ms": one.wall_ms, "files": own})
-        files += len(own)
+    files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
+    first, end = call.query.get("first", 0), call.query.get("end", dataset.totals[0])
+    for count, page in enumerate(datasets.pages_of(tables, dataset, first, end)):
+        if count >= PAGES_MAX:
+            return {"items": rows, "next": page.before[0]}
+        flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
+        for number, one in enumerate(items_of(page) if wants_excluded or not flags or 0 in flags else ()):
+            position, is_excluded = page.before[0] + number, bool(flags and flags[number])
+            if first <= position < end and (wants_excluded or not is_excluded):
+                if max(files, len(rows)) >= PAGE_FILES:
+                    return {"items": rows, "next": position}
+                rows.append(_item_view(position, one, is_excluded=is_excluded))
+                files += len(one.files)
     return {"items": rows, "next": None}
+
+
+def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
+    origin = one.origin
+    return {
+        "games": one.games,
+        "rows": one.rows,
+        "time_ms": one.wall_ms,
+        "files": [{"sha256": sha256.hex(), "bytes": size} for sha256, size in one.files],
+        "work_id": origin.work_id or None,
+        "node": origin.node or None,
+        "model": origin.model.hex() or None,
+        "generation": origin.generation,
+        "version": origin.version,
+        "position": position,
+        "excluded": is_excluded,
+    }
+
+
+def _origin_of(one: Body) -> Origin:
+    model = bytes.fromhex(one.get("model") or "")
+    return Origin(one.get("work_id") or "", one.get("node") or "", model, one.get("generation"), one.get("version"))
 
 
 def _import_op(key: str, body: Body) -> ImportGames:
@@ -200,6 +202,7 @@ def _import_op(key: str, body: Body) -> ImportGames:
         )
         for one in body.get("items", ())
     )
+    origins = [_origin_of(one) for one in body.get("items", ())]
     return ImportGames(
         variant,
         experiment,
@@ -211,6 +214,7 @@ def _import_op(key: str, body: Body) -> ImportGames:
         bytes.fromhex(body.get("model") or ""),
         tuple(map(bytes.fromhex, state.get("files", ()))),
         state.get("bytes", 0),
+        tuple(one[:] for one in origins) if any(one != UNKNOWN for one in origins) else (),
     )
 
 
@@ -219,7 +223,7 @@ async def change(call: Call) -> Imported | DatasetDeleted:
     # Only the leader is sure to know the game. An older leader lacks the route, so this node refuses the command.
     if call.node.replica.machine.tables.version >= datasets.DATASETS_SINCE:
         await at_leader(call)
-    key = _key(call)
+    key = key_of(call)
     op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
     return cast("Imported | DatasetDeleted", await commit(call, Command(op)))
 
@@ -228,36 +232,39 @@ ITEM_EXAMPLE = {"games": 20, "rows": 800, "time_ms": 1769860800000, "files": [{"
 
 
 def routes() -> list[Route]:
-    named = {"dataset": Field(String(256, 1), variants.WHAT)}
     return [
         Route("GET", "/datasets", list_datasets, (Role.READER,), "List datasets", "training",
               answers=[Answer(200, "Sorted by key.", Items[DatasetRow])],
               consistency=Consistency.STALE),
         Route("GET", "/datasets/{dataset}", show, (Role.READER,), "Get a dataset", "training",
               answers=[Answer(200, "Its totals, window, models and trainer's state.", Dataset)],
-              problems=("not_found",), path_fields=named, query=WINDOW_FIELDS, consistency=Consistency.LINEARIZABLE,
+              problems=("not_found",), path_fields=NAMED, query=WINDOW_FIELDS, consistency=Consistency.LINEARIZABLE,
               doc="By default the window has the size that the newest training asked for. `unlisted` sums the items "
-                  "that are too old to be listed. `use` has the games that left the window without being trained on, "
+                  "that are too old to be listed, and `excluded` those that `exclusions` keep out of windows. Both "
+                  "count in the totals. `use` has the games that left the window without being trained on, "
                   "how often each of the others was, and those in files that repeat earlier ones."),
         Route("GET", "/datasets/{dataset}/items", items, (Role.READER,), "List the games of a dataset", "training",
               answers=[Answer(200, "A page, in order of play.", DatasetItems)],
               query={"first": Field(POSITION, "The first position: a window's, or `next` of the previous page.",
                                     refers=True),
                      "end": Field(POSITION, "The position after the last item."),
-                     "born": Field(POSITION, "From the window. The request fails if that dataset was deleted.")},
-              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
-              doc="A training item has these three values under `game_dataset.window`."),
+                     "born": Field(POSITION, "From the window. The request fails if that dataset was deleted."),
+                     "excluded": Field(Boolean(), "Also list the excluded items.")},
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
+              doc="A training item has `first`, `end` and `born` under `game_dataset.window`. Only a null `next` "
+                  "ends the list. An origin that is unknown is null."),
         Route("GET", "/datasets/{dataset}/states", states, (Role.READER,), "List the files of trainers' states",
               "training", answers=[Answer(200, "Those of the variant and all of its experiments.", StatesInUse)],
-              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               doc="A node deletes any other file that a training with a lower `token` added to this dataset's state."),
         Route("POST", "/datasets/{dataset}/import", change, (Role.SUBMITTER,), "Import games", "training",
               answers=[Answer(200, "`offset` is the number of this import's items that the dataset has.", Imported)],
-              problems=("not_found", "conflict", "queue_full"), path_fields=named, writes=True, body=IMPORT,
+              problems=("not_found", "conflict", "queue_full"), path_fields=NAMED, writes=True, body=IMPORT,
               body_limit=BodyLimit.BATCH, body_example={"source": "3c" * 32, "items": [ITEM_EXAMPLE]},
               doc="Upload the files first. Items that the same `source` has already added are skipped."),
         Route("POST", "/datasets/{dataset}/delete", change, (Role.ADMIN,), "Delete a dataset", "training",
               answers=[Answer(200, "Repeat the request while the status is `deleting`.", DatasetDeleted)],
-              problems=("not_found", "conflict"), path_fields=named, writes=True,
+              problems=("not_found", "conflict"), path_fields=NAMED, writes=True,
               doc="Its files of games and its trainer's state then expire. Its models and ratings stay."),
+        *exclusions.routes(),
     ]  # fmt: skip

@@ -8,7 +8,8 @@ from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import variants
-from ringraft.api.training.datasets import NAMES_SHOWN, why_no_windows
+from ringraft.api.training.dataset_names import NAMES_SHOWN
+from ringraft.api.training.datasets import why_no_windows
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object

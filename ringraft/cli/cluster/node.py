@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from ringraft.cli.admin.recover import empty_log_command
+from ringraft.cli.cluster.distrust import distrust, trust
 from ringraft.cli.cluster.members import members
 from ringraft.cli.cluster.nodes import drain, list_nodes, loglevel, mode, node_config, reset_node, shutdown, undrain
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
@@ -116,6 +117,8 @@ def worker(**given: Any) -> int:
 
 node.add_command(members)
 node.add_command(mode)
+node.add_command(distrust)
+node.add_command(trust)
 node.add_command(drain)
 node.add_command(reset_node)
 node.add_command(empty_log_command)

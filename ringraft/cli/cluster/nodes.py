@@ -21,6 +21,8 @@ def _gpus(peer: dict[str, Any]) -> str | None:
 def _out_of_service(peer: dict[str, Any]) -> str | None:
     """The work types come first, because the table cuts the reasons short."""
     rows = peer.get("out_of_service") or ()
+    if distrust := peer.get("distrusted"):
+        return ": ".join(filter(None, ("distrusted", distrust["why"])))
     types = ", ".join(row["work_type"] + (" (on trial)" if row["is_on_trial"] else "") for row in rows)
     return f"{types}: {'; '.join(row['reason'] for row in rows)}" if rows else None
 

@@ -180,6 +180,10 @@ def render(answer: T, *views: str | Callable[[T], object]) -> None:
             echo_err(view)
 
 
+def games_in_files(done: Any) -> str:
+    return f"{plural(done['games'], 'game')} in {plural(done['files'], 'file')}"
+
+
 def printed(text: object) -> Callable[[Any], None]:
     """The view that prints ``text`` on stdout."""
     return lambda _: echo(str(text))

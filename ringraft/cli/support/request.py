@@ -33,6 +33,7 @@ Method = Callable[..., Awaitable[Answer]]
 View = Callable[[Answer], object]
 
 YES = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+DRY_RUN = click.option("--dry-run", is_flag=True, help="Only say what would change.")
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,10 +12,21 @@ from ringraft.cli.files.data import size
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, count_bar, echo, plural, print_fields, render, wants_document
+from ringraft.cli.support.output import (
+    ago,
+    count_bar,
+    echo,
+    games_in_files,
+    options,
+    plural,
+    print_fields,
+    render,
+    wants_document,
+)
 from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confirmation, listed
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.training import exclusions
 from ringraft.client.training import Datasets
 
 COUNT = click.IntRange(0, 1 << 40)
@@ -24,7 +35,7 @@ with_name = click.option("--name", help="The experiment. Default: the game's own
 
 @click.group()
 def dataset() -> None:
-    """Show, export and import the games that trainings use.
+    """Show, exclude, export and import the games that trainings use.
 
     GAME is a game, or a variant such as hex8_2p. Its loops and campaigns share one dataset, and each experiment has its
     own. The window is the newest part, which a training gets.
@@ -84,9 +95,57 @@ def _print_dataset(found: Answer) -> None:
         whole=True,
     )
     echo()
-    parts = (("all", found), ("window", found["window"]))
+    parts = [("all", found), ("window", found["window"])]
+    parts += [("excluded", found["excluded"])] if found.get("exclusions") else []
     rows = [(part, one["games"], one["rows"], one["files"], size(one["bytes"])) for part, one in parts]
     print_table(("PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
+    if found.get("exclusions"):
+        echo()
+        EXCLUSIONS(found)
+
+
+EXCLUSIONS = Rows(
+    "exclusions",
+    {"!EXCLUDED": exclusions.flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": exclusions.reason},
+)
+
+
+@dataset.command()
+@click.argument("game")
+@with_name
+@options(exclusions.SELECTION)
+@click.option("--why", help="A note, which dataset show prints.")
+@cluster_command
+async def exclude(target: Target, game: str, name: str | None, **fields: Any) -> None:
+    """Keep games out of every training from now on.
+
+    Older games fill their place, also when a failed training is resumed. Several options select the games that meet
+    all of them, including those that are still to be played. Nothing is deleted, and "dataset include" undoes it.
+
+    \b
+    Examples:
+      ringraft dataset exclude hex8 --generations 41-45 --dry-run
+    """
+    done = await Datasets(target.client).exclude(_named(game, name), **exclusions.checked(fields))
+    render(done, *exclusions.lines(done))
+
+
+@dataset.command()
+@click.argument("game")
+@with_name
+@options(exclusions.SELECTION)
+@cluster_command
+async def include(target: Target, game: str, name: str | None, **fields: Any) -> None:
+    """Undo an exclusion, or a part of its generations.
+
+    Games that another exclusion covers stay out, and the command names that one.
+
+    \b
+    Examples:
+      ringraft dataset include hex8 --generations 41-42
+    """
+    done = await Datasets(target.client).include(_named(game, name), **exclusions.checked(fields))
+    render(done, *exclusions.lines(done))
 
 
 @dataset.command()
@@ -110,14 +169,11 @@ async def export(target: Target, game: str, to: Path, name: str | None) -> None:
         done = await export_to(target.client, _named(game, name), to, progress)
     state = ", the trainer's state" if done["state"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired (data.retention_s)" if done["expired"] else ""
-    render(done, f"{_games(done)}, {plural(done['models'], 'model')}{state} in {to}", expired)
+    excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
+    render(done, f"{games_in_files(done)}, {plural(done['models'], 'model')}{state} in {to}", expired, excluded)
     if done["missing"]:
         message = f"no reachable node has {plural(done['missing'], 'file')} of the window, the models or the state"
         raise CommandFailed(ExitCode.ERROR, f"{message}; run the command again when all voters are up")
-
-
-def _games(done: dict[str, Any]) -> str:
-    return f"{plural(done['games'], 'game')} in {plural(done['files'], 'file')}"
 
 
 @dataset.command("import")
@@ -150,7 +206,7 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
         done = await upload(target.client, _named(game, name), source, progress, may_replace=replace, any_game=any_game)
     more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
-    render(done, f"{done['dataset']}: imported {', '.join([_games(done), *more])}{before}")
+    render(done, f"{done['dataset']}: imported {', '.join([games_in_files(done), *more])}{before}")
 
 
 @dataset.command()

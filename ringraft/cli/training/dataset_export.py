@@ -1,7 +1,7 @@
 """Writes a dataset into a directory.
 
-``games/<number>/<name>`` are the files of games in order of play, and ``items.jsonl`` has their counts. ``models/`` and
-``state/`` hold the rest, and ``dataset.json`` describes the whole.
+``games/<number>/<name>`` are the files of games in order of play, and ``items.jsonl`` has their counts and origins.
+``models/`` and ``state/`` hold the rest, and ``dataset.json`` describes the whole.
 """
 
 from __future__ import annotations
@@ -62,8 +62,9 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
         "is_complete": True,
     }
     await asyncio.to_thread(write_durably, to / MANIFEST, json.dumps(manifest, indent=2).encode() + b"\n")
-    counts = {name: export.counts[name] for name in ("files", "bytes", "expired", "missing")}
-    totals = {name: found[name] for name in ("dataset", "games", "rows")}
+    counts = {name: export.counts[name] for name in ("files", "bytes", "expired", "missing", "excluded")}
+    totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
+    totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
     return totals | counts | {"models": len(models), "state": has_state, "directory": str(to)}
 
 
@@ -120,8 +121,12 @@ class _Export:
         return True
 
     async def games(self, dataset: Mapping[str, Any]) -> None:
-        """Download the files of games, and write their list. An item stays in it without the files that are gone."""
+        """Download the files of games, and write their list. An item stays in it without the files that are gone.
+
+        So does an excluded item, without any file, because its rows count in ``{total_rows}``.
+        """
         window, unlisted = dataset["window"], dataset["unlisted"]
+        has_excluded = bool(dataset.get("exclusions"))
         first, number = unlisted["items"], unlisted["files"]
         with await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii") as lines:
             if first:
@@ -129,7 +134,7 @@ class _Export:
                       file=lines)  # fmt: skip
             while first is not None:
                 bounds = {"first": first, "end": window["end"], "born": window["born"]}
-                page = await Datasets(self._client).items(dataset["dataset"], **bounds)
+                page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=has_excluded)
                 saving = []
                 for position, item in enumerate(page["items"], first):
                     saving.append(self._item(item, number, "missing" if position >= window["first"] else "expired"))
@@ -140,13 +145,17 @@ class _Export:
     async def _item(self, item: Mapping[str, Any], first_number: int, if_gone: str) -> dict[str, Any]:
         paths = []
         for number, file in enumerate(item["files"]):
+            if item.get("excluded"):  # An earlier export may have it.
+                await asyncio.to_thread(remove_tree, self._to / f"games/{first_number + number:09d}")
+                self.counts["excluded"] += 1
+                continue
             path = await self.file(file["sha256"], f"games/{first_number + number:09d}")
             if path is not None:
                 paths.append(path)
                 self.counts["bytes"] += await asyncio.to_thread(_dated, self._to / path, item["time_ms"] + number)
             self.counts[if_gone if path is None else "files"] += 1
-            self._progress(self.counts["files"] + self.counts["expired"] + self.counts["missing"])
-        return {**item, "files": paths}
+            self._progress(sum(self.counts[name] for name in ("files", "expired", "missing", "excluded")))
+        return {**{name: item[name] for name in item if name != "position"}, "files": paths}
 
 
 def _downloaded(directory: Path, sha256: str) -> Path | None:

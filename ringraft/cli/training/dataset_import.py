@@ -24,12 +24,13 @@ from ringraft.client.training import Datasets, Models
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
-from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX
+from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packer, scan
 
 REQUEST_FILES: Final = 200
 """Files per request, and so at most the uploads that an interrupted import repeats."""
+ORIGIN: Final = ("work_id", "node", "model", "generation", "version")
 AMOUNT, PATH = Field(Integer(0, 1 << 40), required=True), String(4096, 1)
 ITEM: Final = Checker(
     Object(
@@ -38,6 +39,10 @@ ITEM: Final = Checker(
             "rows": AMOUNT,
             "time_ms": Field(Integer(0, INTEGER_MAX), required=True),
             "files": Field(Array(PATH, IMPORT_FILES_MAX), required=True),
+            **dict.fromkeys(("work_id", "node"), Field(Nullable(String(ORIGIN_CHARS_MAX)))),
+            "model": Field(Nullable(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"))),
+            **dict.fromkeys(("generation", "version"), Field(Nullable(Integer(0, 1 << 40)))),
+            "excluded": Field(Boolean()),
         }
     )
 )
@@ -63,6 +68,7 @@ class Played(NamedTuple):
     rows: int
     time_ms: int
     files: Sequence[Path]
+    origin: tuple[tuple[str, Any], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +166,7 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
             raise _usage(f"{directory / name} is missing; {again}")
         return directory / name
 
-    items = []
+    items, start = [], list[tuple[int, int, int]]()
     for number, line in enumerate(inside(ITEMS).read_bytes().splitlines(), 1):
         try:
             item = json.loads(line) if line.strip() else None
@@ -169,13 +175,17 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
         for fault in ITEM.faults(item)[:1] if line.strip() else ():
             raise _usage(f"{directory / ITEMS}: line {number}: {fault.pointer} {fault.message}; {again}")
         if item is not None:
-            items.append(Played(item["games"], item["rows"], item["time_ms"], [inside(one) for one in item["files"]]))
+            start = start or [(item["games"], item["rows"], item["time_ms"])]
+            origin = tuple((name, item[name]) for name in ORIGIN if item.get(name) is not None)
+            # Excluded games have no files, so they must not take the place of others in a window.
+            count, files = 0 if item.get("excluded") else item["games"], [inside(one) for one in item["files"]]
+            items.append(Played(count, item["rows"], item["time_ms"], files, origin))
     for name, given in (("games", games), ("rows", rows)):
         if given not in (None, total := sum(getattr(one, name) for one in items)):
             raise _usage(f"--{name} is {given}, but the export in {directory} has {total}; leave --{name} out")
     model, state = (manifest[name] and inside(manifest[name]) for name in ("model", "state"))
     # A later export into the same directory starts with the same items, so its import adds only the new ones.
-    described = json.dumps([manifest.get("dataset"), manifest.get("born"), [one[:3] for one in items[:1]]])
+    described = json.dumps([manifest.get("dataset"), manifest.get("born"), start])
     trained = [inside(name) for name in manifest["trained"]]
     digest, variant = hashlib.sha256(described.encode()).hexdigest(), manifest.get("dataset", "").partition(":")[0]
     return Source(digest, items, model, state, trained, manifest["window_size"], variant)
@@ -199,7 +209,8 @@ async def upload(
             return {"sha256": await put_file(client, path), "bytes": (await asyncio.to_thread(path.stat)).st_size}
 
     async def sent(one: Played) -> dict[str, Any]:
-        return {**one._asdict(), "files": await asyncio.gather(*map(put, one.files))}
+        counts = {"games": one.games, "rows": one.rows, "time_ms": one.time_ms}
+        return {**counts, **dict(one.origin), "files": await asyncio.gather(*map(put, one.files))}
 
     begun = await send()
     offset, new = begun["offset"], source.items[begun["offset"] :]
@@ -234,8 +245,9 @@ async def upload(
 async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
     """Raise CommandFailed if an export goes back into the dataset that it came from, whose games would count twice."""
     if key in [one["dataset"] for one in await Datasets(client).all(consistency="leader")]:
-        for one in (await Datasets(client).items(key, end=1))["items"]:
-            if (one["games"], one["rows"], one["time_ms"]) == first[:3]:
+        has_exclusions = bool((await Datasets(client).get(key)).get("exclusions"))
+        for one in (await Datasets(client).items(key, end=1, excluded=has_exclusions))["items"]:
+            if first.games in (0, one["games"]) and (one["rows"], one["time_ms"]) == first[1:3]:
                 raise _usage(f"{key} already has the games of this export; import it under another --name")
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import Any
 
@@ -12,29 +10,8 @@ import click
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.output import options
+from ringraft.cli.support.times import TimeParamType
 from ringraft.cli.work.requirements import with_requirements
-
-OFFSET = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
-SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-
-
-class TimeParamType(click.types.StringParamType):
-    """An RFC 3339 time, or an offset from now: +90s, +10m, +2h, +1d."""
-
-    name = "when"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        found = OFFSET.fullmatch(value)
-        if found is not None:
-            value = (datetime.now(UTC) + timedelta(seconds=float(found[1]) * SECONDS[found[2]])).isoformat()
-        try:
-            at = datetime.fromisoformat(value)
-        except ValueError:
-            self.fail(f"{value!r} is not a time such as 2026-01-31T12:00:00Z or +10m", param, ctx)
-        if at.tzinfo is None:
-            self.fail(f"{value!r} has no time zone; append Z for UTC", param, ctx)
-        return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
 
 OPTIONS = (
     click.option("--id", "work_id", help="The item's id. Default: generated."),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.cluster.records import VoterRecord
-from ringraft.state.model import Limits, Op, Since, command
+from ringraft.state.model import GROUP_WEIGHT, Limits, Op, Since, command
 
 
 @command("drain_node", is_keyed=True)
@@ -22,6 +22,30 @@ class UndrainNode(Op):
     """Grant work again to a node that is drained or out of service. Result: ``{status: undrained, node_id}``."""
 
     node_id: str
+
+
+@command("distrust_node", since=8, is_keyed=True)
+class DistrustNode(Op):
+    """Take a worker's leases back, cancel its follow-ups, and disregard what it has completed since a time.
+
+    Result: ``{status: distrusted, node_id, released, cancelled}``. The node may already be forgotten.
+    """
+
+    node_id: str
+    since_wall_ms: int = 0
+    by: str = ""
+    why: str = ""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
+@command("trust_node", since=8, is_keyed=True)
+class TrustNode(Op):
+    """End a worker's distrust. Result: ``{status: trusted, node_id}``."""
+
+    node_id: str
+    by: str = ""
 
 
 @command("create_token", is_keyed=True)

@@ -8,6 +8,7 @@ from typing import Annotated, Any, NamedTuple
 
 from ringraft.state.model import BASELINE, Since, Stored, stored
 from ringraft.state.queue.decision import EntryContext, RecordId
+from ringraft.state.queue.records import DistrustRecord
 from ringraft.state.queue.tables import QueueTables
 
 
@@ -142,6 +143,10 @@ class ClusterTables(QueueTables):
     @abstractmethod
     def after_copying(self, formation_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
         """The records that change in a cluster that is restored from a backup. The original may be alive."""
+
+    @abstractmethod
+    def after_distrust(self, record: DistrustRecord, at: EntryContext) -> Mapping[RecordId, Any]:
+        """The records that change with a worker's distrust."""
 
     @abstractmethod
     def why_stays_drained(self, node_id: str) -> str | None:

@@ -18,6 +18,7 @@ from ringraft.state.model import Done, Rejected
 from ringraft.state.pools import commands as ops
 from ringraft.state.pools.machines import (
     DELETING,
+    DRAINING,
     ENDED,
     LEAVING,
     MACHINE_STATES,
@@ -36,7 +37,7 @@ from ringraft.state.pools.machines import (
 from ringraft.state.pools.records import MachineRecord, PoolRecord, PoolTables, Setback
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
-from ringraft.state.queue.records import ACTIVE, PAUSED, DrainedRecord
+from ringraft.state.queue.records import ACTIVE, PAUSED, DistrustRecord, DrainedRecord
 
 POOLS_MAX = 32
 MACHINES_MAX = 2000
@@ -44,6 +45,8 @@ MACHINES_MAX = 2000
 ENDED_MAX = 20
 """The ended machines that a pool lists. Older ones remain only in its spend."""
 AVOIDED_MAX = 256
+DISTRUSTED_HOST_MS = 90 * 86_400_000
+"""How long the host of a distrusted worker is avoided, which is longer than a run."""
 PRICE_MICROS_MAX = 100_000 * MICROS
 SPENT_MICROS_MAX = 1 << 55
 WAIT_MS_MAX = 1 << 40
@@ -334,6 +337,27 @@ def _without(tables: PoolTables, machine: MachineRecord, at: EntryContext) -> di
     name = machine.node_id
     records = enrolment.dismissal(tables, name, at) | {("machine", name): None}
     return records | ({("drained", name): None} if name in tables.drained else {})
+
+
+def of_distrust(tables: PoolTables, distrust: DistrustRecord, at: EntryContext) -> dict[RecordId, Any]:
+    """Give a distrusted worker's machine back, and keep every pool of its site from its host."""
+    name, why = distrust.node_id.lower(), "its worker is distrusted"
+    machine = machine_of(tables, name)
+    if machine is None:
+        return {}
+    records: dict[RecordId, Any] = {}
+    if name in tables.machines and machine.state not in LEAVING:
+        records["machine", name] = replace(machine, state=DRAINING, changed_wall_ms=at.wall_ms, why=why)
+        records |= _drained(tables, machine, at)
+    site, setback = tables.pools[machine.pool].order.site, Setback(avoid=machine.host, avoid_ms=DISTRUSTED_HOST_MS)
+    pools = (one for _, one in sorted(tables.pools.items()) if one.order.site == site and machine.host)
+    return records | {("pool", one.name): _after_setback(one, setback, why, at) for one in pools}
+
+
+def machine_of(tables: PoolTables, name: str) -> MachineRecord | None:
+    """A worker's machine, also one of those that ended last."""
+    ended = (one for _, pool in sorted(tables.pools.items()) for one in pool.ended if one.node_id == name)
+    return tables.machines.get(name) or next(ended, None)
 
 
 def of_copy(tables: PoolTables, formation_id: str, at: EntryContext) -> dict[RecordId, Any]:

@@ -125,7 +125,7 @@ class ItemSpec:
     """The part of an item that is fixed when it is added.
 
     Two things change later, because they decide its shape: ``retries``, and the game's version of an item that was
-    added before its game was registered.
+    added before its game was registered. A training's window also follows its dataset's exclusions.
     """
 
     work_id: str
@@ -450,6 +450,20 @@ class DrainedRecord(Stored):
     """For display only."""
     by: str = ""
     """The requester, for display only."""
+
+
+@stored("distrust", key=lambda one: one.node_id.lower(), since=8)
+class DistrustRecord(Stored):
+    """A worker whose results do not count. It is granted no work. The record outlives the node's."""
+
+    node_id: str
+    since_wall_ms: int
+    """What it completed from this time on does not count; 0 for everything."""
+    wall_ms: int
+    """When it was distrusted."""
+    by: str = ""
+    why: str = ""
+    """For display only, like ``by``."""
 
 
 @stored("node_limit", key=lambda one: (one.node_id, one.work_type))

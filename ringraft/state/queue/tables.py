@@ -13,6 +13,7 @@ from ringraft.state.queue.records import (
     ClassKey,
     ClassRecord,
     ConfigKey,
+    DistrustRecord,
     DrainedRecord,
     FactorRecord,
     FaultRecord,
@@ -54,6 +55,7 @@ class QueueTables(Questions):
     weights: dict[tuple[str, str], WeightRecord]
     factors: dict[tuple[str, str], FactorRecord]
     drained: dict[str, DrainedRecord]
+    distrusts: dict[str, DistrustRecord]
     node_limits: dict[tuple[str, str], NodeLimitRecord]
     faults: dict[ConfigKey, FaultRecord]
     """The variants that have fast failures or are in quarantine."""

@@ -12,7 +12,7 @@ from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaigns import CampaignItemFactory, could_create_campaign_item
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
-from ringraft.state.training.datasets import with_window
+from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import health
 from ringraft.state.training.games import (
     game_name,
@@ -37,7 +37,6 @@ class Answers(TrainingTables):
     requirements_of = requirements_of
     states_needed = states_needed
     state_holder = state_holder
-    bound_late = with_late_game
     could_make_item = could_create_campaign_item
     after_failure = health.after_failure
 
@@ -45,6 +44,10 @@ class Answers(TrainingTables):
         if new.window is not None:
             new = with_window(self, new)
         return with_game(self, new) if self.games else new
+
+    def bound_late(self, item: Item) -> Item:
+        item = with_late_game(self, item)
+        return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:
         return is_same_request(stored, asked)

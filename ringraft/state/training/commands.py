@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, Op, Since, WindowSize, command
-from ringraft.state.training.records import CampaignOrder, EndlessOrder, StageDefaults
+from ringraft.state.training.records import CampaignOrder, EndlessOrder, Selection, StageDefaults
 
 
 @command("pin_file", since=5, is_keyed=True)
@@ -183,13 +183,15 @@ class ImportGames(Op):
     offset: int = 0
     """The number of the import's items before ``items``."""
     items: tuple[tuple[int, int, int, tuple[tuple[bytes, int], ...]], ...] = ()
-    """Each is a ``datasets.Played``."""
+    """Each is a ``pages.Played`` without its origin."""
     window: WindowSize | None = None
     models: tuple[bytes, ...] = ()
     """Trained models, oldest first."""
     best: bytes = b""
     state: tuple[bytes, ...] = ()
     state_bytes: int = 0
+    origins: Annotated[tuple[tuple[str, str, bytes, int | None, int | None], ...], Since(8, is_hint=True)] = ()
+    """The ``pages.Origin`` of each item, or none."""
 
     def weight(self) -> int:
         return GROUP_WEIGHT
@@ -206,6 +208,26 @@ class DeleteDataset(Op):
 
     def weight(self) -> int:
         return GROUP_WEIGHT
+
+
+@command("exclude_games", since=8, is_keyed=True)
+class ExcludeGames(Op):
+    """Keep the selected games out of a dataset's windows. Result: ``{status: excluded, dataset}``."""
+
+    key: str
+    selection: Selection
+    by: str = ""
+    why: str = ""
+    file_name: str = ""
+
+
+@command("include_games", since=8, is_keyed=True)
+class IncludeGames(Op):
+    """Undo the exclusions that have the selection's conditions. Result: ``{status: included, dataset}``."""
+
+    key: str
+    selection: Selection
+    by: str = ""
 
 
 @command("add_game", since=6, is_keyed=True)

@@ -1,8 +1,8 @@
 """Reads datasets: the self-play items of a variant or an experiment in order of play, and their windows.
 
-The list is part of the state, so every voter has the same one, and snapshots and backups hold it. It takes about 55
-bytes a file, in pages that never change once they are full. A page knows the totals before it, so a window is found by
-bisection, and a training names its window by two positions instead of a list.
+The list is part of the state, so every voter has the same one, and snapshots and backups hold it. It is kept in
+``pages``. A page knows the totals before it, so a window is found by bisection, and a training names its window by two
+positions instead of a list. With ``exclusions`` the window is found a page at a time, from its end.
 """
 
 from __future__ import annotations
@@ -14,8 +14,15 @@ from typing import NamedTuple
 
 import msgpack
 
-from ringraft.state.model import NewItem, Span, WindowSize
+from ringraft.state.model import NewItem, Span, Sums, WindowSize
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.records import Item
+from ringraft.state.training.exclusions import Filter, filter_of
+from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
+from ringraft.state.training.pages import TOTAL_MAX as TOTAL_MAX
+from ringraft.state.training.pages import Played as Played
+from ringraft.state.training.pages import Totals as Totals
+from ringraft.state.training.pages import items_of
 from ringraft.state.training.records import CampaignOrder, DatasetRecord, GamesPageRecord, TrainingTables
 
 DATASETS_SINCE = 7
@@ -23,45 +30,22 @@ DATASETS_SINCE = 7
 WINDOW_FILES_MAX = 100_000
 CONFIG_FILES_MAX = 256
 """The most files that a training's config lists, for programs that read ``files`` there."""
-COUNT_MAX = 1 << 40
-"""The most games, rows or bytes of one item or file."""
-TOTAL_MAX = 1 << 55
-"""Totals stop growing here, so that they can always be encoded."""
+MIXED_PAGES_MAX = 2000
+"""A window reaches over at most this many partly excluded pages, about 200,000 items. Each has to be decoded once."""
 SEPARATOR = ":"
 """Separates the variant from the experiment in a dataset's key. No variant contains it."""
 
 
-class Played(NamedTuple):
-    """One item of a dataset. A window never divides it."""
+class Window(NamedTuple):
+    """The items within ``span`` that are not excluded."""
 
-    wall_ms: int
-    """The time of its first file. Each further file of the dataset is at least a millisecond later."""
-    games: int
-    rows: int
-    files: tuple[tuple[bytes, int], ...]
-    """(SHA-256, bytes) of each file."""
+    span: Span
+    left_out: Sums | None = None
+    """The sums over the others."""
 
-
-class Totals(NamedTuple):
-    """The sums over consecutive items. ``items`` of the sums before an item is that item's position."""
-
-    items: int = 0
-    games: int = 0
-    rows: int = 0
-    files: int = 0
-    size_bytes: int = 0
-
-    def plus(self, one: Played) -> Totals:
-        return Totals(
-            self.items + 1,
-            min(TOTAL_MAX, self.games + one.games),
-            min(TOTAL_MAX, self.rows + one.rows),
-            self.files + len(one.files),
-            min(TOTAL_MAX, self.size_bytes + sum(size for _, size in one.files)),
-        )
-
-    def since(self, earlier: Totals) -> Totals:
-        return Totals(*(now - then for now, then in zip(self, earlier, strict=True)))
+    @property
+    def totals(self) -> Totals:
+        return Totals(*self.span[2]).since(Totals(*self.span[1])).since(Totals(*self.left_out or ()))
 
 
 def key_of(of: NewItem | CampaignOrder) -> str:
@@ -90,20 +74,61 @@ def default_size(tables: TrainingTables) -> WindowSize:
 
 
 def window_start(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize) -> Totals:
-    """The totals before the window: the fewest newest items that reach every part of ``size``.
+    """The totals before the current window of this size."""
+    return Totals(*window_of(tables, dataset, size).span[1])
 
-    The window is smaller if the dataset lists too few items, or if it would exceed ``WINDOW_FILES_MAX``.
+
+def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None) -> Window:
+    """The fewest newest items that are not excluded and reach every part of ``size``.
+
+    ``end`` are the totals at the window's end, if that is not the dataset's. The window is smaller if the dataset lists
+    too few items, or if it would exceed ``WINDOW_FILES_MAX``.
     """
-    end, (games, items, files) = Totals(*dataset.totals), size
+    last = Totals(*(end or dataset.totals))
+    if rules := filter_of(tables, dataset):
+        start, held = _filtered_start(tables, dataset, rules, size, last)
+        left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
+        return Window((dataset.born, start[:], last[:]), left_out[:] if left_out.items else None)
+    start = _last_position(tables, dataset, lambda one: one.items < last.items and _is_reached(last.since(one), size))[
+        0
+    ]
+    if last.files - start.files > WINDOW_FILES_MAX:
+        start = _last_position(tables, dataset, lambda one: last.files - one.files > WINDOW_FILES_MAX)[1]
+    return Window((dataset.born, min(start, last)[:], last[:]))
 
-    def is_reached(start: Totals) -> bool:
-        held = end.since(start)
-        return held.games >= games and held.items >= items and held.files >= files
 
-    start = _last_position(tables, dataset, is_reached)[0]
-    if end.files - start.files <= WINDOW_FILES_MAX:
-        return start
-    return _last_position(tables, dataset, lambda one: end.files - one.files > WINDOW_FILES_MAX)[1]
+def _is_reached(held: Totals, size: WindowSize) -> bool:
+    return held.games >= size[0] and held.items >= size[1] and held.files >= size[2]
+
+
+def _filtered_start(
+    tables: TrainingTables, dataset: DatasetRecord, rules: Filter, size: WindowSize, end: Totals
+) -> tuple[Totals, Totals]:
+    """The totals before a window, and the sums over its items."""
+    page = _last_page(tables, dataset, lambda before: before.items < end.items)
+    start, held, mixed = end, Totals(), 0
+    while page is not None and page.before[0] < start.items and mixed < MIXED_PAGES_MAX:
+        before, is_last = Totals(*page.before), start is end
+        excluded = rules.of_page(page, totals_after(tables, page))
+        more = held.joined(start.since(before)).since(excluded.totals)
+        if not is_last and more.files <= WINDOW_FILES_MAX and not (more.items and _is_reached(more, size)):
+            start, held, mixed = before, more, mixed + (0 in excluded.numbers)
+        else:
+            for number, one in reversed(list(enumerate(items_of(page)))[: start.items - before.items]):
+                is_kept = not (excluded.numbers and excluded.numbers[number])
+                if is_kept and held.files + len(one.files) > WINDOW_FILES_MAX:
+                    return start, held
+                start, held = start.since(Totals().plus(one)), held.plus(one) if is_kept else held
+                if is_kept and _is_reached(held, size):
+                    return start, held
+        page = tables.game_pages.get((dataset.key, page.number - 1))
+    return start, held
+
+
+def totals_after(tables: TrainingTables, page: GamesPageRecord) -> Totals | None:
+    """The dataset's totals at the end of a page; None for the last one, which may grow."""
+    following = tables.game_pages.get((page.key, page.number + 1))
+    return None if following is None else Totals(*following.before)
 
 
 def _last_position(
@@ -114,7 +139,7 @@ def _last_position(
     if page is None:
         return Totals(*dataset.totals), Totals(*dataset.totals)
     before = after = Totals(*page.before)
-    for number, one in enumerate(_items_of(page)):
+    for number, one in enumerate(items_of(page)):
         if number and not holds(after):
             break
         before, after = after, after.plus(one)
@@ -130,50 +155,68 @@ def _last_page(
     return pages[key, numbers[max(0, count - 1)]] if numbers else None
 
 
-def _items_of(page: GamesPageRecord) -> Iterator[Played]:
-    unpacker = msgpack.Unpacker(use_list=False, read_size=len(page.items), max_buffer_size=len(page.items))
-    unpacker.feed(page.items)
-    return map(Played._make, unpacker)
-
-
 def unlisted(tables: TrainingTables, dataset: DatasetRecord) -> Totals:
     """The totals of the items that are too old to be listed."""
     page = tables.game_pages.get((dataset.key, dataset.first_page))
     return Totals(*(dataset.totals if page is None else page.before))
 
 
-def listed(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
-    """(position, item) of the listed items from position ``first`` up to ``end``. Entries may be applied meanwhile."""
+def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[GamesPageRecord]:
+    """The pages with the listed items from position ``first`` up to ``end``. Entries may be applied meanwhile."""
     page = _last_page(tables, dataset, lambda before: before.items <= first)
-    while page is not None:
-        for position, one in enumerate(_items_of(page), page.before[0]):
-            if position >= end:
-                return
-            if position >= first:
-                yield position, one
+    while page is not None and page.before[0] < end:
+        yield page
         page = tables.game_pages.get((dataset.key, page.number + 1))
+
+
+def listed(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
+    """(position, item) of the listed items from position ``first`` up to ``end``, also of the excluded ones."""
+    for page in pages_of(tables, dataset, first, end):
+        yield from (one for one in enumerate(items_of(page), page.before[0]) if first <= one[0] < end)
+
+
+def kept(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
+    """Like ``listed``, without the excluded items."""
+    rules = filter_of(tables, dataset)
+    for page in pages_of(tables, dataset, first, end):
+        flags = rules.of_page(page, totals_after(tables, page)).numbers if rules else b""
+        if not flags or 0 in flags:
+            for number, one in enumerate(items_of(page)):
+                if first <= page.before[0] + number < end and not (flags and flags[number]):
+                    yield page.before[0] + number, one
+
+
+def excluded_games(tables: TrainingTables, dataset: DatasetRecord, after_games: int, end: int) -> int:
+    """The excluded games after the dataset's first ``after_games`` and before position ``end``."""
+    first = _last_position(tables, dataset, lambda before: before.games <= after_games)[0].items
+    games, rules = 0, filter_of(tables, dataset)
+    for page in pages_of(tables, dataset, first, end):
+        flags, totals = rules.of_page(page, totals_after(tables, page))
+        if first <= page.before[0] and page.before[0] + len(flags) <= end:
+            games += totals.games
+        elif flags:
+            items = zip(enumerate(items_of(page), page.before[0]), flags, strict=True)
+            games += sum(one.games for (position, one), is_excluded in items if is_excluded and first <= position < end)
+    return games
 
 
 def newest_first(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Played]:
     """All listed items, newest first. Entries may be applied meanwhile."""
     for number in reversed(range(dataset.first_page, dataset.end_page)):
         if (page := tables.game_pages.get((dataset.key, number))) is not None:
-            yield from reversed(list(_items_of(page)))
+            yield from reversed(list(items_of(page)))
 
 
-def newest_files(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize) -> list[str]:
+def newest_files(
+    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None
+) -> list[str]:
     """The newest ``CONFIG_FILES_MAX`` files of a window as SHA-256 in hex, oldest first and each once."""
-    first = max(window_start(tables, dataset, one).items for one in (size, (0, 0, CONFIG_FILES_MAX)))
-    items = listed(tables, dataset, first, dataset.totals[0])
+    first = max(window_of(tables, dataset, one, end).span[1][0] for one in (size, (0, 0, CONFIG_FILES_MAX)))
+    items = kept(tables, dataset, first, (end or dataset.totals)[0])
     return list(dict.fromkeys(sha256.hex() for _, one in items for sha256, _ in one.files))[-CONFIG_FILES_MAX:]
 
 
-def span_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize) -> Span:
-    """The current window of this size."""
-    return (dataset.born, window_start(tables, dataset, size)[:], dataset.totals)
-
-
-def with_window(tables: TrainingTables, new: NewItem) -> NewItem:
+def with_window(tables: TrainingTables, new: NewItem, end: Sums | None = None) -> NewItem:
     """Fix the window of a new training.
 
     Unless only games measure the window, the config also lists its newest files. Workers of earlier releases and
@@ -182,14 +225,28 @@ def with_window(tables: TrainingTables, new: NewItem) -> NewItem:
     size = new.window
     assert size is not None
     dataset = tables.datasets.get(key_of(new)) or DatasetRecord(key_of(new), 0)
-    new = replace(new, span=span_of(tables, dataset, size))
+    span, left_out = window_of(tables, dataset, size, end)
+    new = replace(new, span=span, left_out=left_out)
     if not any(size[1:]):
         return new
-    config = unpacked_map(new.config) | {"files": newest_files(tables, dataset, size)}
+    config = unpacked_map(new.config) | {"files": newest_files(tables, dataset, size, end)}
     return replace(new, config=msgpack.packb(dict(sorted(config.items(), key=lambda pair: str(pair[0])))))
+
+
+def with_current_window(tables: TrainingTables, item: Item) -> Item:
+    """The training to grant, with the exclusions of now. Its window keeps its end, unless nothing is left before it."""
+    new = item.spec.new
+    dataset = None if new.span is None else tables.datasets.get(key_of(new))
+    if dataset is None or new.span is None or new.window is None or new.span[0] != dataset.born:
+        return item
+    if new.left_out is None and not filter_of(tables, dataset):
+        return item
+    is_empty = not window_of(tables, dataset, new.window, new.span[2]).totals.items
+    renewed = with_window(tables, new, None if is_empty else new.span[2])
+    return item if renewed == new else item._replace(spec=replace(item.spec, new=renewed))
 
 
 def without_window(stored: NewItem, asked: NewItem) -> NewItem:
     """Undo ``with_window`` on a stored item, to compare it with a repeated request."""
     is_same = unpacked_map(stored.config) | {"files": None} == unpacked_map(asked.config) | {"files": None}
-    return replace(stored, span=None, config=asked.config if is_same else stored.config)
+    return replace(stored, span=None, left_out=None, config=asked.config if is_same else stored.config)

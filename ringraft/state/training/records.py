@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from ringraft.state.model import Since, Span, Stored, Sums, WindowSize, record, stored
 from ringraft.state.queue.records import ACTIVE, PAUSED
@@ -293,6 +293,17 @@ class Finding:
 
 
 @record
+class Suspect:
+    """A file of its window that a failed training named."""
+
+    name: str
+    """As the trainer saw it."""
+    sha256: bytes
+    work_id: str
+    since_wall_ms: int
+
+
+@record
 class Health:
     """What a dataset's items show of its training. ``training.health`` reads it."""
 
@@ -310,6 +321,8 @@ class Health:
     total_use: Use = (0, 0, 0)
     recent_use: tuple[Use, ...] = ()
     """That of each of the newest trainings."""
+    suspects: tuple[Suspect, ...] = ()
+    """Those of the failures since the last completed training, newest last."""
 
 
 @stored("dataset", key=lambda one: one.key, since=7)
@@ -350,7 +363,48 @@ class GamesPageRecord(Stored):
     before: Sums
     """The dataset's totals before the page's first item."""
     items: bytes
-    """The concatenated encodings of each ``datasets.Played``, which take a tenth of the memory of objects."""
+    """The concatenated encodings of each ``pages.Played``, which take a tenth of the memory of objects."""
+    origins: Annotated[bytes, Since(8)] = b""
+    """The packed ``pages.Summary``; empty if no item has an origin."""
+
+
+@record
+class Selection:
+    """The items of a dataset that meet all of these conditions. One with its default value is no condition."""
+
+    node: str = ""
+    """In lower case, like ``item``."""
+    item: str = ""
+    file: bytes = b""
+    """The SHA-256 of any of the item's files."""
+    generations: tuple[int, int] | None = None
+    """The first and the last."""
+    version: int | None = None
+    since_wall_ms: int = 0
+    first: int = 0
+    end: int | None = None
+    """The positions from ``first`` up to ``end``."""
+
+
+@record
+class Exclusion:
+    """A rule that keeps items out of a dataset's windows, also those that are added later."""
+
+    selection: Selection
+    wall_ms: int
+    by: str = ""
+    why: str = ""
+    """For display only, like ``wall_ms`` and ``by``."""
+    file_name: str = ""
+    """The name by which the file was given, and by which it can be included again."""
+
+
+@stored("exclusions", key=lambda one: one.key, since=8)
+class ExclusionsRecord(Stored):
+    """The exclusions of a dataset, oldest first."""
+
+    key: str
+    rules: tuple[Exclusion, ...]
 
 
 StageDefaults = tuple[str, bytes, int | None, int]
@@ -452,6 +506,8 @@ class GenerationRecord(Stored):
     state: tuple[bytes, ...] = ()
     """That state as in ``DatasetRecord``, while it is kept."""
     state_bytes: int = 0
+    left_out: Sums | None = None
+    """As in ``NewItem``."""
 
 
 @record
@@ -523,6 +579,7 @@ class TrainingTables(ScheduleTables):
     pins: dict[bytes, PinRecord]
     datasets: dict[str, DatasetRecord]
     game_pages: dict[tuple[str, int], GamesPageRecord]
+    exclusions: dict[str, ExclusionsRecord]
     campaigns: dict[str, CampaignRecord]
     tallies: dict[str, TallyRecord]
     paces: dict[str, PaceRecord]
@@ -532,6 +589,11 @@ class TrainingTables(ScheduleTables):
     loop_usage: dict[str, UsageRecord]
     costs: dict[str, CostRecord]
     meters: dict[str, MeterRecord]
+
+    def __init__(self, version: int) -> None:
+        super().__init__(version)
+        self.filters: dict[str, Any] = {}
+        """The cached ``exclusions.Filter`` of each dataset. They are not replicated."""
 
     def forget_matches(self) -> None:
         super().forget_matches()

@@ -23,6 +23,10 @@ MATCH_PREFIX = "match-"
 """The start of the id of a match between two experiments, and so of the ids of its items."""
 DIVERGED = "the training diverged: "
 """The start of the error of a training attempt that ended with a loss that is not finite."""
+SUSPECT = "it may have failed on {name}, the file {sha256} of its window"
+"""A worker adds this to the error of a training that named one of its files of games, or whose file is damaged."""
+_SUSPECT = re.compile(SUSPECT.format(name=r"(?P<name>[^/\n]{1,255}?)", sha256="(?P<sha256>[0-9a-f]{64})"))
+_WINDOW_PATH = re.compile(r"/\d+-(?P<sha256>[0-9a-f]{64})-\d+/(?:\d+/)?(?P<name>[^/\s'\":,;)]{1,255})")
 
 Model = TypeVar("Model", bound=str | bytes)
 
@@ -46,6 +50,12 @@ def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
     data = [each for each, _ in _stored(artifacts) if each.get("data") is not False]
     sizes = {digest: size for each, digest in _stored(data) if type(size := each.get("bytes")) is int and size > 0}
     return [(digest, sizes.get(digest, 0)) for digest in game_files(result, data)]
+
+
+def file_named_in(error: str) -> tuple[str, bytes] | None:
+    """The name and the SHA-256 of the file of its window that a training's error names last."""
+    found = [*_WINDOW_PATH.finditer(error), *_SUSPECT.finditer(error)]
+    return (found[-1]["name"], bytes.fromhex(found[-1]["sha256"])) if found else None
 
 
 def games_played(result: Any, config: Any) -> int:

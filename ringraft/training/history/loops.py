@@ -13,11 +13,11 @@ from ringraft.state.records import ACTIVE, FAILED, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
-from ringraft.state.training.datasets import size_of, span_of
+from ringraft.state.training.datasets import size_of, window_of
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id
-from ringraft.state.view import cost_view, rfc3339, seconds, window_view
+from ringraft.state.view import cost_view, rfc3339, seconds
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import loop
@@ -120,7 +120,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "generations": None,
         "step": "judge" if is_training else "promote" if record.gates else "train",
         "best": best_of(tables, record.key),
-        "files": window_view(span_of(tables, dataset, size_of(orders[1])))["files"] if dataset else 0,
+        "files": window_of(tables, dataset, size_of(orders[1])).totals.files if dataset else 0,
         "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],
         "items": dict(Counter(str(one.state) for one in live)),
         "campaigns": list(map(campaign_id, orders)),

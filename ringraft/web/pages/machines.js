@@ -95,6 +95,7 @@ function matches(machine, { node, q = "" }) {
     machine.node_id,
     ...machine.roles,
     machine.drained ? "drained" : "",
+    machine.distrusted ? "distrusted" : "",
     ...machine.gpus.map((gpu) => gpu.name),
   ];
   return (
@@ -146,7 +147,8 @@ function totals({ totals: sums, since, items }) {
 
 function machineCard(machine) {
   const { node_id: id, usage } = machine;
-  const name = [id, badge(...STATES[machine.state]), machine.drained && badge("Drained", "amber")];
+  const off = machine.distrusted ? badge("Distrusted", "red") : machine.drained && badge("Drained", "amber");
+  const name = [id, badge(...STATES[machine.state]), off];
   const stat = (label, value) => h("span", muted(`${label} `), value);
   const load = isUp(machine)
     ? [
@@ -174,13 +176,29 @@ function machineCard(machine) {
       cost,
     ),
     (machine.out_of_service ?? []).map((one) => h("div.footer", notice("red", serviceText(one)))),
+    machine.distrusted && h("div.footer", notice("red", distrustText(machine.distrusted))),
     machine.unhealthy && h("div.footer", notice("red", `It takes no work: ${machine.unhealthy}`)),
     isUp(machine) && machine.gpus.length > 0 && gpuTable(machine),
     machine.gpus.length === 0 && machine.leases > 0 && h("div.stats", itemLinks(machine.work_ids, machine.leases)),
   );
 }
 
-function drainButton({ node_id: id, drained, out_of_service: faults = [] }) {
+function distrustText({ why }) {
+  return `It is distrusted, so it gets no work, and its games and results do not count${why ? `: ${why}` : "."}`;
+}
+
+function drainButton({ node_id: id, drained, distrusted, out_of_service: faults = [] }) {
+  if (distrusted) {
+    return actionButton({
+      verb: "Trust",
+      text: "It is given work again, and its games and results count again.",
+      done: `${id} is trusted again.`,
+      role: "admin",
+      title: `Trust ${id}`,
+      path: "admin/trust",
+      body: { node_id: id },
+    });
+  }
   const isOff = drained || faults.length > 0;
   const action = isOff
     ? { verb: "Undrain", text: "It is given work again.", done: `${id} takes work again.` }

@@ -51,6 +51,7 @@ from ringraft.worker.files.partial_artifacts import keep_partial
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
+from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows
 from ringraft.worker.machine.gpus import Gpus
@@ -492,7 +493,8 @@ class Attempt:
         ending, was_signalled = process.ending(), self._stopper.has_signalled
         if not isinstance(ending, Finished):
             self._has_diverged = has_diverged(ending)
-            return Exited(_failure(ending.error, retryable=ending.retryable))
+            error = ending.error if was_signalled or self._has_diverged else await self._with_suspect(ending.error)
+            return Exited(_failure(error, retryable=ending.retryable))
         self._services.input_checks.end(self.token, ending.result)
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
         if not has_artifacts and context.collects and ending.artifacts is None:
@@ -505,6 +507,14 @@ class Attempt:
         if is_reported_at_once or self.work_type in AWAITED_TYPES or ending.spawn or ending.then:
             slot_until = Phase.DONE
         return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint, slot_until)
+
+    async def _with_suspect(self, error: str) -> str:
+        """Add to a training's error the file of its window that it may have failed on."""
+        if not (self._item.get("game_dataset") or {}).get("window"):
+            return error
+        output, windows = f"{self._log.tail()}\n{error}", self._services.windows.directory
+        found = await asyncio.to_thread(suspect_in, output, self.directory, windows)
+        return error if found is None else f"{error[: ERROR_CHARS_MAX - len(found) - 2]}; {found}"
 
     def _free_slot(self) -> None:
         assert self._process is not None

@@ -17,7 +17,7 @@ import tarfile
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +33,8 @@ from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import WINDOW_FILE, ArgumentError
 
 DIRECTORY: Final = "windows"
+LINKS_DIRECTORY: Final = "files"
+"""In a training's run directory: its ``{files_dir}``."""
 WINDOWS_KEPT: Final = 4
 """The files of this many of a dataset's last windows stay, so that trainings of different sizes can alternate."""
 UNUSED_S: Final = 7 * 86_400.0
@@ -61,6 +63,10 @@ class Windows:
         """By dataset: the position of the first item that is not fetched, its ``born``, and until when to go on."""
         self._evicting = threading.Lock()
 
+    @property
+    def directory(self) -> Path:
+        return Path(os.path.abspath(self._staging.root / DIRECTORY))
+
     async def stage(
         self, dataset: Mapping[str, Any], run: Path, user: User | None, note: Callable[[str], None],
         until: contextlib.ExitStack,
@@ -72,7 +78,8 @@ class Windows:
         """
         key, files = dataset["dataset"], await self._read(dataset)
         if not files:
-            raise ArgumentError(f"{key} had no games when this training was added: add selfplay first, or import some")
+            fix = "add selfplay first, or import some"
+            raise ArgumentError(f"{key} had no games when this training was added, or all are excluded: {fix}")
         self._running[key].append(files[0][1])
         until.callback(self._running[key].remove, files[0][1])
         directory = self._staging.root / DIRECTORY / key
@@ -118,7 +125,9 @@ class Windows:
             page, until_s = {"items": [], "next": None}, 0.0
         await self._staging.try_fetch([file["sha256"] for item in page["items"] for file in item["files"]])
         if self._followed[key] is known:
-            self._followed[key] = page["next"] or first + len(page["items"]), born, until_s
+            # Excluded items are not listed. A voter of release 0.3 has none, and gives no positions.
+            last = page["items"][-1].get("position", first + len(page["items"]) - 1) if page["items"] else first - 1
+            self._followed[key] = page["next"] or last + 1, born, until_s
             if time.monotonic() > until_s:
                 del self._followed[key]
 
@@ -153,6 +162,19 @@ class Windows:
                     times.setdefault(file["sha256"], time_ms)
             first = page["next"]
         return list(times.items())
+
+
+def link_names(files: Iterable[Path]) -> Iterator[str]:
+    """The files' names in one directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``."""
+    numbers: dict[str, int] = {}
+    taken: set[str] = set()
+    for path in files:
+        name, dot = path.name, (path.name + ".").index(".", 1)
+        while name in taken:
+            numbers[path.name] = numbers.get(path.name, 1) + 1
+            name = f"{path.name[:dot]}-{numbers[path.name]}{path.name[dot:]}"
+        taken.add(name)
+        yield name
 
 
 def _steps(files: Files) -> Iterator[Files]:

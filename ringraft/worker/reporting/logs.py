@@ -71,10 +71,13 @@ class ItemLog:
         self.on_note(text)
         self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
 
+    def tail(self) -> str:
+        """The last ``TAIL_BYTES`` of the output, without terminal codes."""
+        return TERMINAL_CODE.sub("", self._tail.decode("utf-8", "replace"))
+
     def last_line(self, chars_max: int) -> str:
         """The last non-empty line, with printable characters only."""
-        text = TERMINAL_CODE.sub("", self._tail.decode("utf-8", "replace"))
-        lines = [line.strip() for line in text.splitlines()]
+        lines = [line.strip() for line in self.tail().splitlines()]
         return printable(next((line for line in reversed(lines) if line), ""), chars_max)
 
     def close(self) -> None:

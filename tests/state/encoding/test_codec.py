@@ -34,6 +34,7 @@ from ringraft.state.records import (
     KeyRecord,
     PoolOrder,
     ScheduleOrder,
+    Selection,
     Setback,
     VoterRecord,
 )
@@ -182,7 +183,12 @@ EVERY_OP_SINCE_7 = (
 EVERY_OP_SINCE_8 = (
     ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
     ops.RestoreGame("nim", 1, "dev"),
-)  # fmt: skip
+    ops.ExcludeGames("nim_2p", Selection("w7", "g1", bytes(32), (41, 45), 2, 5, 1, 9), "ada", "why", "games.gz"),
+    ops.IncludeGames("nim_2p", Selection("w7"), "ada"),
+    ops.ImportGames("nim_2p", "", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", bytes(32), 41, None),)),
+    ops.DistrustNode("w7", 5, "ada", "why"),
+    ops.TrustNode("w7", "ada"),
+)
 """The commands that version 8 introduced or gave a new field."""
 
 
@@ -392,6 +398,9 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
 
 LOG_SINCE_8 = (
     ops.PromoteModel("numbered_2p", bytes(32)),
+    ops.ImportGames("nim_2p", "x", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", b"", 0, None),)),
+    ops.ExcludeGames("nim_2p:x", Selection(generations=(0, 1))),
+    ops.DistrustNode("w7"),
     ops.AddGame("go", b"\x01" * 32, ("random",), (), b"\x80"),
     ops.AddGame("go", b"\x02" * 32, ("random",), (), b"\x80"),
 )

@@ -12,7 +12,7 @@ from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
-from ringraft.state.training import datasets
+from ringraft.state.training import datasets, pages
 from ringraft.state.training.decide import dataset as changes
 from tests.breadth import by_tier
 from tests.state.support import Queue, code, create, new_item, restored, row
@@ -56,7 +56,7 @@ def kept(queue):
 
 @pytest.mark.parametrize("seed", range(by_tier(2, long=20)))
 def test_a_window_is_the_fewest_newest_whole_items_that_reach_its_size(seed, monkeypatch):
-    monkeypatch.setattr(changes, "PAGE_BYTES", 200)
+    monkeypatch.setattr(pages, "PAGE_BYTES", 200)
     monkeypatch.setattr(datasets, "WINDOW_FILES_MAX", 40)
     draw, queue, items = random.Random(seed), Queue(), []
     for number in range(30):
@@ -158,7 +158,8 @@ def test_an_import_that_is_repeated_or_resumed_adds_each_game_once():
 
 
 def test_the_oldest_pages_go_beyond_the_limit_and_all_go_with_their_dataset(monkeypatch):
-    for name, value in (("PAGE_BYTES", 50), ("LISTED_FILES_MAX", 10), ("DELETED_PAGES_MAX", 3)):
+    monkeypatch.setattr(pages, "PAGE_BYTES", 50)
+    for name, value in (("LISTED_FILES_MAX", 10), ("DELETED_PAGES_MAX", 3)):
         monkeypatch.setattr(changes, name, value)
     queue = Queue()
     for number in range(30):

@@ -11,10 +11,8 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any
 
-import msgpack
-
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
-from ringraft.state.payloads import SHA256_BYTES, unpacked
+from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.commands import Complete
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
@@ -24,17 +22,19 @@ from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
 from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
+from ringraft.state.training.exclusions import ORIGINS_SINCE
+from ringraft.state.training.generations import number_of
+from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
 
 DATASETS_MAX = 4096
-PAGE_BYTES = 8192
-"""A page with this many bytes is full. Each completion rewrites one page."""
 LISTED_FILES_MAX = 1_000_000
 """A dataset lists this many files. Beyond it, the oldest page is dropped; the totals stay."""
 IMPORT_FILES_MAX = 1000
 """The most files, and the most items, in one command of an import."""
 IMPORTS_REMEMBERED = 64
+ORIGIN_CHARS_MAX = 256
 STATE_FILES_MAX = 256
 DELETED_PAGES_MAX = 128
 """The most pages that one command removes. Hashing them takes a few milliseconds."""
@@ -58,8 +58,24 @@ def with_played(tables: TrainingTables, item: Item, end: End, at: EntryContext) 
         min(COUNT_MAX, games_played(result, unpacked(new.config))),
         rows if type(rows) is int and 0 <= rows <= COUNT_MAX else 0,
         tuple((sha256, min(size, COUNT_MAX)) for sha256, size in files),
+        _origin(tables, item) if tables.version >= ORIGINS_SINCE else UNKNOWN,
     )
     return _appended(tables, dataset, (one,))
+
+
+def _origin(tables: TrainingTables, item: Item) -> Origin:
+    """What a self-play item was given, and who held its lease. Nothing of it comes from the worker's report."""
+    new, grant = item.spec.new, item.grant
+    assert grant is not None
+    config, best = unpacked_map(new.config), tables.configs.get(key_of(new))
+    model = sha256_of(str(config.get("model")).partition("@")[0]) or b""
+    if "model" not in config and new.game is not None and best is not None:
+        # The worker of a registered game reads the best model when it gets the item.
+        granted_ms = grant.started_wall_ms or grant.expires_wall_ms - grant.lease_ms
+        is_newer = (best.promoted_wall_ms or 0) > granted_ms
+        model = (best.former[-1] if best.former else b"") if is_newer else best.model
+    generation = (number_of(tables, key_of(new), model) or None) if model else 0
+    return Origin(item.spec.work_id, grant.node_id, model, generation, None if new.game is None else new.game[1])
 
 
 def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: EntryContext) -> Records | Rejected:
@@ -109,10 +125,10 @@ def _appended(tables: TrainingTables, dataset: DatasetRecord, items: Iterable[Pl
     first_page, end_page = dataset.first_page, dataset.end_page
     page, records = tables.game_pages.get((key, end_page - 1)), {}
     for one in items:
-        if page is None or len(page.items) >= PAGE_BYTES:
+        if page is None or not takes(page, one):
             page, end_page = GamesPageRecord(key, end_page, totals[:], b""), end_page + 1
         wall_ms = max(one.wall_ms, next_ms)
-        page = replace(page, items=page.items + msgpack.packb((wall_ms, *one[1:])))
+        page = with_item(page, one._replace(wall_ms=wall_ms))
         records["games_page", (key, page.number)] = page
         totals, next_ms = totals.plus(one), wall_ms + len(one.files)
     changed: Records = dict(records)
@@ -187,7 +203,8 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     answer = {"status": "imported", "dataset": key, "added": 0, "offset": done}
     if not (op.items or op.window or op.models or op.best or op.state):
         return Decision(Done(answer))
-    items = [Played(min(at.wall_ms, one[0]), *one[1:]) for one in op.items[done - op.offset :]]
+    given = list(zip(op.items, op.origins or [UNKNOWN] * len(op.items), strict=True))[done - op.offset :]
+    items = [Played(min(at.wall_ms, one[0]), *one[1:], Origin(*origin)) for one, origin in given]
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
     if op.state:
@@ -225,6 +242,11 @@ def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
     hashes = (op.source, *(sha256 for sha256, _ in files), *op.models, *op.state, op.best or op.source)
     if any(len(sha256) != SHA256_BYTES for sha256 in hashes):
         return "/items", f"has a SHA-256 that is not of {SHA256_BYTES} bytes"
+    if op.origins and len(op.origins) != len(op.items):
+        return "/items", f"has {len(op.items)} items, but {len(op.origins)} origins"
+    for work_id, node, model, _, _ in op.origins:
+        if max(len(work_id), len(node)) > ORIGIN_CHARS_MAX or len(model) not in (0, SHA256_BYTES):
+            return "/items", f"has an origin with an id of over {ORIGIN_CHARS_MAX} characters, or an invalid model"
     counts = (op.offset, *(op.window or ()), *(size for _, size in files), *(n for one in op.items for n in one[1:3]))
     if not all(0 <= count <= COUNT_MAX for count in counts):
         return "/items", f"has a count that is not from 0 to {COUNT_MAX}"
@@ -249,4 +271,6 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
     records |= without_states(tables, op.key)
     records["dataset", op.key] = None
+    if op.key in tables.exclusions:
+        records["exclusions", op.key] = None
     return Decision(Done({"status": "deleted", "dataset": op.key}), records=records)

@@ -164,6 +164,7 @@ def with_trained(
             parent_model=origin[2],
             is_from_state=resumes,
             span=new.span,
+            left_out=new.left_out,
             position=Totals(*(new.span[2] if new.span else after.totals)).items,
             has_state=has_state,
             state=after.state if has_state else (),

@@ -12,12 +12,12 @@ from typing import Any
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import End, Item
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, Totals, key_of
+from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, Totals, Window, excluded_games, key_of
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, GamesUse, health_of
-from ringraft.state.training.records import DatasetRecord, Finding, Health, TrainingTables
-from ringraft.state.training.results import DIVERGED, data_files, wants_more_games
+from ringraft.state.training.records import DatasetRecord, Finding, Health, Suspect, TrainingTables
+from ringraft.state.training.results import DIVERGED, data_files, file_named_in, wants_more_games
 
 RECENT_TRAININGS = 5
 RECENT_ITEMS = 24
@@ -27,6 +27,7 @@ FILES_COMPARED = 16
 """Of an item with more files, only these are looked for."""
 PASSES_MAX = 1000
 ERROR_CHARS_MAX = 400
+SUSPECTS_MAX = 8
 
 Records = Mapping[RecordId, Any]
 
@@ -47,17 +48,25 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
         games = Totals(*dataset.totals).games - Totals(*before.totals).games
         health = _with_played(health, _version(item), current, games, _is_repeated(tables, before, result, end))
     elif new.work_type == TRAINING:
-        health = _with_trained(health, dataset, item, result)
+        health = _with_trained(tables, health, dataset, item, result)
     return _stored(dataset, health)
 
 
 def after_failure(tables: TrainingTables, item: Item, error: str, at: EntryContext) -> dict[RecordId, DatasetRecord]:
     new = item.spec.new
-    dataset = tables.datasets.get(key_of(new)) if new.work_type == TRAINING and DIVERGED in error else None
+    dataset = tables.datasets.get(key_of(new)) if new.work_type == TRAINING else None
     if dataset is None or tables.version < HEALTH_SINCE:
         return {}
-    health, cause = health_of(dataset), error.partition(DIVERGED)[2][:ERROR_CHARS_MAX]
-    return _stored(dataset, replace(health, diverged=_found(health.diverged, cause, item, at.wall_ms)))
+    health = health_of(dataset)
+    if DIVERGED in error:
+        cause = error.partition(DIVERGED)[2][:ERROR_CHARS_MAX]
+        health = replace(health, diverged=_found(health.diverged, cause, item, at.wall_ms))
+    elif (named := file_named_in(error)) is not None:
+        since_ms = min((one.since_wall_ms for one in health.suspects if one.sha256 == named[1]), default=at.wall_ms)
+        others = (one for one in health.suspects if one.sha256 != named[1])
+        suspects = (*others, Suspect(*named, item.spec.work_id, since_ms))
+        health = replace(health, suspects=suspects[-SUSPECTS_MAX:])
+    return _stored(dataset, health)
 
 
 def _stored(dataset: DatasetRecord, health: Health) -> dict[RecordId, DatasetRecord]:
@@ -117,10 +126,12 @@ def _with_played(health: Health, version: int, current: int, games: int, is_repe
     return replace(health, repeats=repeats, repeated_games=min(TOTAL_MAX, health.repeated_games + games * is_repeated))
 
 
-def _with_trained(health: Health, dataset: DatasetRecord, item: Item, result: dict[str, Any]) -> Health:
+def _with_trained(
+    tables: TrainingTables, health: Health, dataset: DatasetRecord, item: Item, result: dict[str, Any]
+) -> Health:
     """Count a training's window. One that gave no model has trained on nothing, while older games still leave."""
     has_trained, span = not wants_more_games(result), item.spec.new.span
-    health = replace(health, diverged=None) if has_trained else health
+    health = replace(health, diverged=None, suspects=()) if has_trained else health
     if span is None or span[0] != dataset.born:
         return health
     first, end = Totals(*span[1]).games, Totals(*span[2]).games
@@ -128,12 +139,15 @@ def _with_trained(health: Health, dataset: DatasetRecord, item: Item, result: di
     decided = first if health.decided is None else health.decided
     passes = result.get("passes")
     passes = passes if isinstance(passes, int | float) and 0 <= passes <= PASSES_MAX else 1
-    use = GamesUse(max(0, first - decided))
+    use, games = GamesUse(max(0, first - decided)), max(0, Window(span, item.spec.new.left_out).totals.games)
     if has_trained:
-        use = GamesUse(use.unused, max(0, end - max(first, decided)), min(TOTAL_MAX, round((end - first) * passes)))
+        used = max(0, end - max(first, decided))
+        if used and item.spec.new.left_out is not None:
+            used = max(0, used - excluded_games(tables, dataset, max(first, decided), span[2][0]))
+        use = GamesUse(use.unused, used, min(TOTAL_MAX, round(games * passes)))
     return replace(
         health,
-        decided=decided + use.unused + use.used,
+        decided=max(decided, end if has_trained else first),
         total_use=GamesUse.of((health.total_use, use))[:],
         recent_use=(*health.recent_use, use[:])[-RECENT_TRAININGS:] if any(use) else health.recent_use,
     )

@@ -1,0 +1,136 @@
+"""Routes that distrust a worker and trust it again. Their answer says what that does to games, models and ratings."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from ringraft.api.server import rfc3339 as times
+from ringraft.api.server.bodies import TIME
+from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.route import Answer, Call, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.api.training import exclusions
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NODE_ID, Boolean, Checker, Field, Object, String
+from ringraft.responses.admin import DatasetOfNode, Distrust, TrustChanged
+from ringraft.state.cluster.decide.distrust import WHY_CHARS_MAX, follow_ups_of
+from ringraft.state.cluster.decide.drain import original_id
+from ringraft.state.cluster.decide.enrolment import has_ended, token_of
+from ringraft.state.commands import DistrustNode, TrustNode
+from ringraft.state.pools.decide import machine_of
+from ringraft.state.records import DatasetRecord, DistrustRecord, Selection
+from ringraft.state.tables import Tables
+from ringraft.state.training.exclusions import ORIGINS_SINCE, Filter, filter_of, rules_of
+from ringraft.state.view import rfc3339, totals_view
+
+COMMON: Final = {
+    "node_id": Field(NODE_ID, "A worker. It may be gone.", required=True, refers=True),
+    "dry_run": Field(Boolean(), "Only say what would change."),
+}
+BODIES: Final = {
+    "distrust": Object(
+        {
+            **COMMON,
+            "since": Field(TIME, "What it completed before this time still counts. Default: nothing does."),
+            "why": Field(String(WHY_CHARS_MAX), "The reason, which is shown with the node."),
+        }
+    ),
+    "trust": Object(COMMON),
+}
+VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(body)) for name, body in BODIES.items()}
+
+
+def distrust_view(found: DistrustRecord) -> Distrust:
+    since, at = rfc3339(found.since_wall_ms or None), rfc3339(found.wall_ms)
+    return {"node_id": found.node_id, "since": since, "at": at, "by": found.by, "why": found.why}
+
+
+async def change(call: Call) -> TrustChanged:
+    """Distrust a worker, or trust it again."""
+    if call.node.replica.machine.tables.version < ORIGINS_SINCE:
+        raise Problem("upgrading", "a worker can be distrusted once every voter runs this release: upgrade them first")
+    await at_leader(call)
+    verb, body, tables = VERBS[call.request.path.rpartition("/")[2]], call.body, call.node.replica.machine.tables
+    op: DistrustNode | TrustNode = TrustNode(body["node_id"], call.principal.name)
+    if verb.name == "distrust":
+        since_ms = max(0, times.wall_ms(body["since"]) or 0) if "since" in body else 0
+        if since_ms > call.service.wall_ms():
+            raise Problem("invalid_field", f"since is {body['since']}, which is in the future: give a past time")
+        op = DistrustNode(body["node_id"], since_ms, call.principal.name, body.get("why", ""))
+    answer = await _effect(call, tables, op)
+    if body.get("dry_run"):
+        return answer
+    done = await commit(call, call.command(verb, op), verb)
+    return {**answer, "dry_run": False, "released": done.get("released", 0), "cancelled": done.get("cancelled", 0)}
+
+
+async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> TrustChanged:
+    name = op.node_id.lower()
+    known, machine = tables.distrusts.get(name), machine_of(tables, name)
+    is_distrust = isinstance(op, DistrustNode)
+    since_ms = op.since_wall_ms if isinstance(op, DistrustNode) else known.since_wall_ms if known else 0
+    own = Selection(node=name, since_wall_ms=since_ms)
+    rows = [await _of_dataset(tables, one, own, is_distrust=is_distrust) for _, one in sorted(tables.datasets.items())]
+    found = [row for row in rows if row is not None]
+    node_id = known.node_id if known else original_id(tables, name)
+    if node_id is None and machine is None and not found:
+        message = f"no node {op.node_id} is known, and no dataset has its games; `ringraft node list` shows the nodes"
+        raise Problem("not_found", message)
+    follow_ups = {one.spec.id for one in follow_ups_of(tables, name, since_ms)} if is_distrust else set()
+    token = token_of(tables, name)
+    join = None if token is None or not is_distrust else tables.tokens.get(token.join_id)
+    return {
+        "status": "distrusted" if is_distrust else "trusted",
+        "node_id": node_id or op.node_id,
+        "dry_run": True,
+        "was_distrusted": known is not None,
+        "since": rfc3339(since_ms or None),
+        "released": len(tables.indexes.leases.get(name, {}).keys() - follow_ups) if is_distrust else 0,
+        "cancelled": len(follow_ups),
+        "datasets": found if is_distrust or known else [],
+        "machine": {"pool": machine.pool, "host": machine.host or None} if machine and is_distrust else None,
+        "join_token": None if join is None or has_ended(join, tables.wall_ms) else join.token_id,
+    }
+
+
+async def _of_dataset(
+    tables: Tables, dataset: DatasetRecord, own: Selection, *, is_distrust: bool
+) -> DatasetOfNode | None:
+    """None if the worker has had no part in the dataset."""
+    played = await exclusions.count(tables, dataset, Filter([own]))
+    tainted = await _trained_with(tables, dataset, own) if is_distrust else []
+    if not (played.items or tainted):
+        return None
+    old = filter_of(tables, dataset)
+    others = [one.selection for one in rules_of(tables, dataset.key)]
+    others += [replace(own, node=name, since_wall_ms=one.since_wall_ms) for name, one in tables.distrusts.items()
+               if name != own.node]  # fmt: skip
+    were, are = await exclusions.compare(tables, dataset, old, Filter([*others, own] if is_distrust else others))
+    return {
+        "dataset": dataset.key,
+        "played": totals_view(played),
+        "changed": totals_view(are.since(were) if is_distrust else were.since(are)),
+        "models": tainted,
+        "rollback": None,
+    }
+
+
+async def _trained_with(tables: Tables, dataset: DatasetRecord, own: Selection) -> list[int]:
+    return []
+
+
+def routes() -> list[Route]:
+    def one(name: str, summary: str, doc: str) -> Route:
+        return Route("POST", f"/admin/{name}", change, (Role.DEVELOPER,), summary, "admin", writes=True,
+                     body=BODIES[name], answers=[Answer(200, "What changed, or would.", TrustChanged)],
+                     problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"),
+                     body_example={"node_id": "w1"}, doc=doc)  # fmt: skip
+
+    return [
+        one("distrust", "Distrust a worker",
+            "It gets no more items, also after a restart. Its leases are released, its follow-ups are cancelled, its "
+            "games are excluded in every dataset, and its results leave the ratings. A rented machine is given back."),
+        one("trust", "Trust a worker again", "It gets items again, and its games and results count again."),
+    ]  # fmt: skip

@@ -1,0 +1,51 @@
+"""The dataset that a request's path names."""
+
+from __future__ import annotations
+
+from ringraft.api.server import game_catalog
+from ringraft.api.server.route import Call
+from ringraft.api.training import variants
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
+from ringraft.state.records import DatasetRecord
+from ringraft.state.training import datasets
+from ringraft.state.training.datasets import SEPARATOR
+
+NAMES_SHOWN = 10
+NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
+_is_id = Checker(ID).accepts
+
+
+def key_of(call: Call) -> str:
+    """The key of the dataset that the path names. A game's name stands for its default variant. Raises Problem."""
+    tables, given = call.node.replica.machine.tables, call.params["dataset"]
+    name, separator, experiment = given.partition(SEPARATOR)
+    if separator and not _is_id(experiment):
+        rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
+        raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of an experiment: {rule}")
+    if given in tables.datasets:
+        return given
+    key = variants.resolved(tables, given)
+    variant, game = key.partition(SEPARATOR)[0], name.rpartition("_")[0] if key == given else name
+    if key not in tables.datasets and variant not in tables.configs:
+        found = variants.find_game(tables, game)
+        if found is None:
+            raise Problem("not_found", game_catalog.why_unknown(tables, game))
+        if found.players and int(variant.rpartition("_")[2][:-1]) not in found.players:
+            raise Problem(
+                "not_found", f"{game} is for {' or '.join(map(str, found.players))} players, unlike {variant}"
+            )
+    return key
+
+
+def dataset_of(call: Call) -> DatasetRecord:
+    """The dataset that the path names. That of a variant without games is empty. Raises Problem."""
+    tables, key = call.node.replica.machine.tables, key_of(call)
+    if tables.version < datasets.DATASETS_SINCE:
+        raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
+    variant, _, experiment = key.partition(SEPARATOR)
+    if experiment and key not in tables.datasets:
+        known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
+        hint = f"its experiments are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
+        raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
+    return tables.datasets.get(key) or DatasetRecord(key, 0)

@@ -1,0 +1,225 @@
+"""Routes that exclude games from a dataset's windows and include them again, and the counts of what that changes.
+
+The command only stores a rule. Counting and searching read every page, so they are done here, in time slices.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.route import Answer, Call, Route
+from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.training import file_names
+from ringraft.api.training.dataset_names import NAMED, dataset_of
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NODE_ID, Array, Boolean, Checker, Field, Integer, Object, String
+from ringraft.base.timeslice import yield_to_others
+from ringraft.responses import training as shown
+from ringraft.state.commands import ExcludeGames, IncludeGames
+from ringraft.state.model import Rejected
+from ringraft.state.records import DatasetRecord, Exclusion, GamesPageRecord, Selection
+from ringraft.state.tables import Tables
+from ringraft.state.training import datasets, exclusions
+from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
+from ringraft.state.training.exclusions import Filter, rules_of
+from ringraft.state.training.pages import COUNT_MAX, Totals, items_of
+from ringraft.state.view import rfc3339, totals_view
+
+SLICE_S: Final = 0.002
+NUMBER: Final = Integer(0, COUNT_MAX)
+CONDITIONS: Final = ("node", "item", "file", "generations", "version")
+BODY: Final = Object(
+    {
+        "node": Field(NODE_ID, "The worker that played the games."),
+        "item": Field(String(256, 1), "The id of a self-play item."),
+        "file": Field(String(4096, 1), "A file's SHA-256, its name, or its path in a trainer's error."),
+        "generations": Field(
+            Array(NUMBER, 2), "The first and the last generation that played; 0 is no model.", refers=True
+        ),
+        "version": Field(NUMBER, "The version of the game's code."),
+        "why": Field(String(WHY_CHARS_MAX), "A note that the dataset shows with the exclusion."),
+        "dry_run": Field(Boolean(), "Only say what would change."),
+    }
+)
+VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")}
+
+
+async def _pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
+    """Each page with the totals at its end, as ``Filter.of_page`` takes them. The caller's work is time-sliced too."""
+    until_s = time.perf_counter() + SLICE_S
+    for page in datasets.pages_of(tables, dataset, 0, dataset.totals[0]):
+        yield page, datasets.totals_after(tables, page)
+        if time.perf_counter() >= until_s:
+            await yield_to_others()
+            until_s = time.perf_counter() + SLICE_S
+
+
+async def count(tables: Tables, dataset: DatasetRecord, rules: Filter) -> Totals:
+    """The sums over the items that the filter excludes."""
+    found = Totals()
+    if rules:
+        async for page, after in _pages(tables, dataset):
+            found = found.joined(rules.of_page(page, after).totals)
+    return found
+
+
+async def compare(tables: Tables, dataset: DatasetRecord, old: Filter, new: Filter) -> tuple[Totals, Totals]:
+    """``count`` of two filters over the same items."""
+    were = are = Totals()
+    async for page, after in _pages(tables, dataset):
+        were, are = were.joined(old.of_page(page, after).totals), are.joined(new.of_page(page, after).totals)
+    return were, are
+
+
+async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:
+    """The position of each item that the filter excludes, in order."""
+    async for page, after in _pages(tables, dataset):
+        for position, is_excluded in enumerate(rules.of_page(page, after).numbers, page.before[0]):
+            if is_excluded:
+                yield position
+
+
+def rule_view(rule: Exclusion, *, is_distrust: bool = False) -> shown.Exclusion:
+    own = rule.selection
+    return {
+        "node": own.node or None,
+        "item": own.item or None,
+        "file": own.file.hex() or None,
+        "file_name": rule.file_name or None,
+        "generations": None if own.generations is None else list(own.generations),
+        "version": own.version,
+        "since": rfc3339(own.since_wall_ms or None),
+        "is_distrust": is_distrust,
+        "at": rfc3339(rule.wall_ms),
+        "by": rule.by,
+        "why": rule.why,
+    }
+
+
+def rules_view(tables: Tables, rules: Sequence[Exclusion]) -> list[shown.Exclusion]:
+    """A dataset's rules, followed by the distrusted workers."""
+    distrusts = (
+        Exclusion(Selection(node=name, since_wall_ms=one.since_wall_ms), one.wall_ms, one.by, one.why)
+        for name, one in sorted(tables.distrusts.items())
+    )
+    return [*map(rule_view, rules), *(rule_view(one, is_distrust=True) for one in distrusts)]
+
+
+def _filter(tables: Tables, rules: Sequence[Exclusion]) -> Filter:
+    return Filter([*(one.selection for one in rules), *exclusions.distrusted(tables)])
+
+
+async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Selection, str]:
+    """What a request selects, and the name by which it gave its file. Raises Problem."""
+    if not any(name in body for name in CONDITIONS):
+        raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
+    span = body.get("generations")
+    if span is not None and (not span or span[0] > span[-1]):
+        raise Problem("invalid_field", f"generations is {span}: give the first and the last, such as [41, 45]")
+    node, item = body.get("node", "").lower(), body.get("item", "").lower()
+    selection = Selection(node, item, b"", span and (span[0], span[-1]), body.get("version"))
+    if "file" not in body:
+        return selection, ""
+    pages = (page async for page, _ in _pages(call.node.replica.machine.tables, dataset))
+    sha256, name = await file_names.resolve(call, dataset, body["file"], pages)
+    return replace(selection, file=sha256), name
+
+
+async def _bounded(tables: Tables, dataset: DatasetRecord, selection: Selection, body: Body) -> Selection:
+    """Refuse what is probably a typing error, and let the search for a file or an item begin where it first is."""
+    first = await anext(positions(tables, dataset, Filter([selection])), None)
+    if first is not None:
+        return replace(selection, first=first) if selection.file or selection.item else selection
+    is_known = selection.node in tables.nodes and not (selection.file or selection.item)
+    if not is_known and (selection.node or selection.file or selection.item):
+        asked = " and ".join(f"{name} {body[name]}" for name in CONDITIONS if name in body)
+        raise Problem("not_found", f"{dataset.key} has no games of {asked}; its items list each one's origin")
+    return selection
+
+
+async def _still_excluding(
+    tables: Tables, dataset: DatasetRecord, selection: Selection, rules: Sequence[Exclusion]
+) -> tuple[Totals, list[shown.Exclusion]]:
+    """The selected items that ``rules`` exclude, and the rules that cover the first of them in each page."""
+    chosen, after_all = Filter([selection]), _filter(tables, rules)
+    found, causes = Totals(), set[int]()
+    async for page, after in _pages(tables, dataset):
+        own = chosen.of_page(page, after).numbers
+        flags = after_all.of_page(page, after).numbers if own else b""
+        pairs = zip(enumerate(items_of(page), page.before[0]), own, flags, strict=True) if flags else ()
+        both = [one for one, is_chosen, is_excluded in pairs if is_chosen and is_excluded]
+        for _, one in both:
+            found = found.plus(one)
+        if both:
+            causes |= {place for place, one in enumerate(after_all.selections) if exclusions.matches(one, *both[0])}
+    return found, [one for place, one in enumerate(rules_view(tables, rules)) if place in causes]
+
+
+async def change(call: Call) -> shown.ExclusionChanged:
+    """Exclude games, or include them again."""
+    if call.node.replica.machine.tables.version < exclusions.ORIGINS_SINCE:
+        raise Problem("upgrading", "games can be excluded once every voter runs this release: upgrade them first")
+    await at_leader(call)
+    verb, body = VERBS[call.request.path.rpartition("/")[2]], call.body
+    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
+    if dataset.key not in tables.datasets:
+        raise Problem("not_found", f"{dataset.key} has no games; `ringraft dataset list` shows the datasets")
+    selection, name = await _selection(call, dataset, body)
+    op: ExcludeGames | IncludeGames = IncludeGames(dataset.key, selection, call.principal.name)
+    if verb.name == "exclude":
+        selection = await _bounded(tables, dataset, selection, body)
+        op = ExcludeGames(dataset.key, selection, call.principal.name, body.get("why", ""), name)
+    before = rules_of(tables, dataset.key)
+    if isinstance(op, ExcludeGames):
+        rules = exclusions.excluding(before, Exclusion(selection, tables.wall_ms, op.by, op.why, name))
+    else:
+        rules = exclusions.including(before, selection)
+    if isinstance(refusal := with_rules(tables, dataset.key, rules), Rejected):
+        raise Problem(refusal.code, refusal.detail)
+    answer = await _effect(tables, dataset, selection, before, rules, is_excluding=isinstance(op, ExcludeGames))
+    if not body.get("dry_run"):
+        await commit(call, call.command(verb, op, {**body, "dataset": dataset.key}), verb)
+    return {**answer, "dry_run": bool(body.get("dry_run"))}
+
+
+async def _effect(
+    tables: Tables, dataset: DatasetRecord, selection: Selection, before: Sequence[Exclusion],
+    rules: Sequence[Exclusion], *, is_excluding: bool,
+) -> shown.ExclusionChanged:  # fmt: skip
+    were, are = await compare(tables, dataset, exclusions.filter_of(tables, dataset), _filter(tables, rules))
+    still, causes = (Totals(), []) if is_excluding else await _still_excluding(tables, dataset, selection, rules)
+    return {
+        "status": "excluded" if is_excluding else "included",
+        "dataset": dataset.key,
+        "dry_run": True,
+        "file": selection.file.hex() or None,
+        "changed": totals_view(are.since(were) if is_excluding else were.since(are)),
+        "excluded": totals_view(are),
+        "left_games": dataset.totals[1] - min(are.games, dataset.totals[1]),
+        "has_changed_rules": tuple(rules) != tuple(before),
+        "still_excluded": totals_view(still),
+        "still_excluded_by": causes,
+    }
+
+
+def routes() -> list[Route]:
+    def one(name: str, summary: str, doc: str) -> Route:
+        example: dict[str, Any] = {"generations": [41, 45]}
+        return Route("POST", f"/datasets/{{dataset}}/{name}", change, (Role.DEVELOPER,), summary, "training",
+                     answers=[Answer(200, "`changed` sums the items that went or came.", shown.ExclusionChanged)],
+                     problems=("not_found", "conflict", "queue_full", "idempotency_mismatch"), path_fields=NAMED,
+                     writes=True, body=BODY, body_example=example, doc=doc)  # fmt: skip
+
+    return [
+        one("exclude", "Exclude games from a dataset's windows",
+            "It selects the items that meet every given condition, also those that are added later. A file selects its "
+            "whole item. Each training that is granted from then on gets older games in their place."),
+        one("include", "Undo an exclusion",
+            "It removes the exclusions that have every given condition, and takes `generations` out of their ranges. "
+            "Games that another exclusion or a distrust covers stay excluded."),
+    ]  # fmt: skip

@@ -1,0 +1,69 @@
+"""``ringraft node distrust`` and ``node trust``."""
+
+from __future__ import annotations
+
+import click
+
+from ringraft.cli.cluster.nodes import NODE_ID
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.output import games_in_files, plural, render
+from ringraft.cli.support.request import DRY_RUN, Answer
+from ringraft.cli.support.times import TimeParamType
+from ringraft.client.nodes import Nodes
+
+
+@click.command()
+@NODE_ID
+@click.option("--since", type=TimeParamType(is_past=True), metavar="TIME|2h",
+              help="Keep what it completed before this time, or this long ago. Default: keep nothing.")  # fmt: skip
+@click.option("--why", help="The reason, which is shown with the node.")
+@DRY_RUN
+@cluster_command
+async def distrust(target: Target, node_id: str, since: str | None, why: str | None, dry_run: bool) -> None:
+    """Give a worker no more items, and take its games and results out.
+
+    Its running items run again elsewhere, and the follow-ups that it added are cancelled. A rented machine is given
+    back. The models stay: the command names those that it had a part in, and the rollback that removes them.
+
+    \b
+    Examples:
+      ringraft node distrust w7 --since 12h --dry-run
+    """
+    done = await Nodes(target.client).distrust(node_id, since=since, why=why, dry_run=dry_run)
+    render(done, *_distrusted(done))
+
+
+@click.command()
+@NODE_ID
+@DRY_RUN
+@cluster_command
+async def trust(target: Target, node_id: str, dry_run: bool) -> None:
+    """Give a worker items again, and bring its games and results back.
+
+    \b
+    Examples:
+      ringraft node trust w7
+    """
+    done = await Nodes(target.client).trust(node_id, dry_run=dry_run)
+    state = "would be trusted again" if dry_run else "is trusted again"
+    verb = "would include" if dry_run else "included"
+    rows = (f"{one['dataset']}: {verb} {games_in_files(one['changed'])}" for one in done["datasets"])
+    render(done, f"{done['node_id']} {state if done['was_distrusted'] else 'was not distrusted'}", *rows)
+
+
+def _distrusted(done: Answer) -> list[str]:
+    would = done["dry_run"]
+    be, were = ("would be", "would be") if would else ("is", "were")
+    found = [f"{done['node_id']} {be} distrusted" + (f" since {done['since']}" if done["since"] else "")]
+    if done["released"] or done["cancelled"]:
+        items = f"{plural(done['released'], 'running item')} {were} taken back"
+        found.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")
+    for one in done["datasets"]:
+        found.append(f"{one['dataset']}: {'would exclude' if would else 'excluded'} {games_in_files(one['changed'])}")
+    if machine := done["machine"]:
+        host = f", and its host {machine['host']} avoided" if machine["host"] else ""
+        found.append(f"its machine {be} given back by pool {machine['pool']}{host}")
+    if done["join_token"]:
+        fix = f"ringraft token revoke {done['join_token']}"
+        found.append(f"its join token can still enrol it under another name; to stop all new joins with it, run {fix}")
+    return found

@@ -1,0 +1,76 @@
+"""``ringraft dataset exclude`` and ``include``, and how exclusions are shown."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import click
+
+from ringraft.cli.support import completion
+from ringraft.cli.support.output import games_in_files, plural
+from ringraft.cli.support.request import DRY_RUN, Answer
+
+HASH_CHARS = 12
+
+
+def _generations(_: click.Context, __: click.Parameter, value: str | None) -> list[int] | None:
+    if value is None:
+        return None
+    found = re.fullmatch(r"([0-9]{1,12})(?:-([0-9]{1,12}))?", value)
+    if found is None or int(found[1]) > int(found[2] or found[1]):
+        raise click.BadParameter(f"{value!r} is not a generation such as 41, or a range such as 41-45")
+    return [int(found[1]), int(found[2] or found[1])]
+
+
+SELECTION = (
+    click.option("--node", shell_complete=completion.node_ids, help="The games that this worker played."),
+    click.option("--item", metavar="ID", help="The games of this self-play item."),
+    click.option("--file", metavar="NAME_OR_SHA256", help="The games of the item that has this file."),
+    click.option("--generations", metavar="N[-M]", callback=_generations, help="The games that these models played."),
+    click.option("--version", type=click.IntRange(0), help="The games of this version of the game's code."),
+    DRY_RUN,
+)
+
+
+def checked(fields: dict[str, Any]) -> dict[str, Any]:
+    """Raises UsageError if nothing is selected."""
+    if all(fields[name] is None for name in ("node", "item", "file", "generations", "version")):
+        raise click.UsageError("say which games: give --node, --item, --file, --generations or --version")
+    return {**fields, "dry_run": fields["dry_run"] or None}
+
+
+def flags(rule: Answer) -> str:
+    """The options that select what an exclusion covers."""
+    span = rule["generations"] and "-".join(map(str, dict.fromkeys(rule["generations"])))
+    values = {**rule, "file": rule["file"] and rule["file"][:HASH_CHARS], "generations": span}
+    names = ("node", "item", "file", "generations", "version", "since")
+    return " ".join(f"--{name} {values[name]}" for name in names if values[name] is not None)
+
+
+def reason(rule: Answer) -> str:
+    return ": ".join(filter(None, ("distrusted" if rule["is_distrust"] else rule["file_name"], rule["why"])))
+
+
+def lines(done: Answer) -> list[str]:
+    """What ``exclude`` or ``include`` changed."""
+    is_excluding, would = done["status"] == "excluded", done["dry_run"]
+    verb = f"would {done['status'][:-1]}" if would else done["status"]
+    left = f"{plural(done['left_games'], 'game')} can be trained on, and {done['excluded']['games']:,} are excluded"
+    found = [f"{done['dataset']}: {verb} {games_in_files(done['changed'])}; {'then ' * would}{left}"]
+    if done["file"]:
+        found.append(f"the file is {done['file']}")
+    if not done["has_changed_rules"]:
+        found.append("this exclusion exists already" if is_excluding else "no exclusion has these conditions")
+    if is_excluding and not done["left_games"]:
+        found.append("no games are left, so a training fails until there are new ones that are not excluded")
+    if done["still_excluded"]["items"]:
+        found.append(f"{games_in_files(done['still_excluded'])} of the selection stay excluded, until you run:")
+        found += [f"  {_undoing(done['dataset'], rule)}" for rule in done["still_excluded_by"]]
+    return found
+
+
+def _undoing(dataset: str, rule: Answer) -> str:
+    if rule["is_distrust"]:
+        return f"ringraft node trust {rule['node']}"
+    return f"ringraft dataset include {dataset.replace(':', ' --name ')} {flags(rule)}"

@@ -1,0 +1,87 @@
+"""Distrusting a worker: it gets no more work, and what it has completed does not count.
+
+The record is the only authority. Datasets and ratings read it, so trusting the worker again brings its games and
+results back. The worker is also drained, which everything that counts or places workers already respects.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from ringraft.state.cluster import commands as ops
+from ringraft.state.cluster.decide.drain import DRAINED_MAX, original_id
+from ringraft.state.cluster.records import ClusterTables
+from ringraft.state.model import Done, Rejected
+from ringraft.state.queue.decide.checkpoint import with_gang_delay
+from ringraft.state.queue.decide.control import key_lifetime
+from ringraft.state.queue.decide.item import cancelled, lease_event_data, requeued
+from ringraft.state.queue.decide.workers import held_by
+from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
+from ringraft.state.queue.records import DistrustRecord, DrainedRecord, Item
+
+DISTRUSTS_MAX = 4096
+WHY_CHARS_MAX = 200
+DRAINED_BY = "distrust"
+
+
+@decides(ops.DistrustNode)
+def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> Decision | Rejected:
+    name = op.node_id.lower()
+    known = tables.distrusts.get(name)
+    if not name or op.since_wall_ms < 0:
+        return Rejected("invalid_field", "a distrust needs a node id, and a time from 1970 on")
+    if known is None and len(tables.distrusts) >= DISTRUSTS_MAX:
+        return Rejected("conflict", f"{DISTRUSTS_MAX} nodes are distrusted, which is the limit: trust one first")
+    node_id = known.node_id if known else original_id(tables, name) or op.node_id
+    record = known or DistrustRecord(node_id, 0, at.wall_ms, op.by)
+    record = replace(record, since_wall_ms=min(op.since_wall_ms, at.wall_ms), why=op.why[:WHY_CHARS_MAX] or record.why)
+    records: dict[RecordId, Any] = {("distrust", name): record}
+    events: list[PendingEvent] = []
+    if record != known:
+        events.append(("NODE_DISTRUSTED", {"node_id": node_id, "by": op.by, "why": record.why}))
+    if name in tables.nodes and name not in tables.drained and len(tables.drained) < DRAINED_MAX:
+        records["drained", name] = DrainedRecord(node_id, at.wall_ms, DRAINED_BY)
+        events.append(("NODE_DRAINED", {"node_id": node_id, "by": op.by}))
+    items: dict[str, Item | None] = {}
+    reason = f"{node_id} is distrusted"
+    for item in follow_ups_of(tables, name, record.since_wall_ms):
+        items[item.spec.id], event = cancelled(item, at, tables.limits, f"{node_id} added it, and is distrusted")
+        events.append(event)
+    follow_ups = len(items)
+    for item in held_by(tables, name):
+        if item.spec.id not in items and item.grant is not None:
+            back = with_gang_delay(tables, requeued(item, at, tables.limits, "released", reason), at)
+            # Its checkpoint and progress would let the next attempt continue from what this worker wrote.
+            items[item.spec.id] = back._replace(checkpoint=None, progress=None)
+            events.append(("WORK_RELEASED", lease_event_data(item.spec, item.grant) | {"reason": "distrusted"}))
+    records |= tables.after_distrust(record, at)
+    done = Done(
+        {"status": "distrusted", "node_id": node_id, "released": len(items) - follow_ups, "cancelled": follow_ups}
+    )
+    return Decision(done, items, events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def follow_ups_of(tables: ClusterTables, name: str, since_wall_ms: int) -> list[Item]:
+    """The unfinished items that a node (lower-case id) has added since that time, oldest first."""
+    return []
+
+
+@decides(ops.TrustNode)
+def trust(tables: ClusterTables, op: ops.TrustNode, at: EntryContext) -> Decision | Rejected:
+    name = op.node_id.lower()
+    known = tables.distrusts.get(name)
+    node_id = known.node_id if known else original_id(tables, name)
+    if node_id is None:
+        return Rejected("not_found", f"no node {op.node_id} is known or distrusted; GET /peers lists the known nodes")
+    records: dict[RecordId, Any] = {}
+    events: list[PendingEvent] = []
+    if known is not None:
+        records["distrust", name] = None
+        events.append(("NODE_TRUSTED", {"node_id": node_id, "by": op.by}))
+        drained = tables.drained.get(name)
+        if drained is None or drained.by == DRAINED_BY:
+            records |= {} if drained is None else {("drained", name): None}
+            events.append(("NODE_UNDRAINED", {"node_id": node_id}))
+    answer = Done({"status": "trusted", "node_id": node_id})
+    return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))

@@ -1,0 +1,149 @@
+"""The items of a dataset, and how a page stores them.
+
+A page has the encoded items, and apart from them a summary of their origins, which names each worker and model once.
+An item takes about 90 bytes in all. The summary alone tells which items an exclusion of workers, generations or
+versions covers. A page never changes once it is full, and does not depend on its dataset, so it can be copied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, NamedTuple, TypeVar
+
+import msgpack
+import msgspec
+
+from ringraft.state.training.records import GamesPageRecord
+
+T = TypeVar("T")
+
+COUNT_MAX = 1 << 40
+"""The most games, rows or bytes of one item or file."""
+TOTAL_MAX = 1 << 55
+"""Totals stop growing here, so that they can always be encoded."""
+PAGE_BYTES = 8192
+"""A page with this many bytes of items is full. Each completion rewrites one page."""
+SUMMARY_ITEMS_MAX = 256
+"""A summary has one byte for each item's worker and model."""
+
+Player = tuple[bytes, int | None, int | None]
+"""(model, generation, version), as in ``Origin``."""
+
+
+class Origin(NamedTuple):
+    """Where an item's games come from. What is unknown is empty or None."""
+
+    work_id: str = ""
+    node: str = ""
+    model: bytes = b""
+    generation: int | None = None
+    """0 for games without a model. None if the model is no generation of this dataset."""
+    version: int | None = None
+    """None for a game whose code is not registered."""
+
+
+UNKNOWN = Origin()
+
+
+class Played(NamedTuple):
+    """One item of a dataset. A window never divides it."""
+
+    wall_ms: int
+    """The time of its first file. Each further file of the dataset is at least a millisecond later."""
+    games: int
+    rows: int
+    files: tuple[tuple[bytes, int], ...]
+    """(SHA-256, bytes) of each file."""
+    origin: Origin = UNKNOWN
+
+
+class Totals(NamedTuple):
+    """The sums over consecutive items. ``items`` of the sums before an item is that item's position."""
+
+    items: int = 0
+    games: int = 0
+    rows: int = 0
+    files: int = 0
+    size_bytes: int = 0
+
+    def plus(self, one: Played) -> Totals:
+        return Totals(
+            self.items + 1,
+            min(TOTAL_MAX, self.games + one.games),
+            min(TOTAL_MAX, self.rows + one.rows),
+            self.files + len(one.files),
+            min(TOTAL_MAX, self.size_bytes + sum(size for _, size in one.files)),
+        )
+
+    def since(self, earlier: Totals) -> Totals:
+        return Totals(self[0] - earlier[0], self[1] - earlier[1], self[2] - earlier[2], self[3] - earlier[3],
+                      self[4] - earlier[4])  # fmt: skip
+
+    def joined(self, other: Totals) -> Totals:
+        return Totals(self[0] + other[0], self[1] + other[1], self[2] + other[2], self[3] + other[3],
+                      self[4] + other[4])  # fmt: skip
+
+
+class Summary(NamedTuple):
+    """The origins of a page's items."""
+
+    newest_wall_ms: int = 0
+    oldest_wall_ms: int = 0
+    nodes: tuple[str, ...] = ()
+    players: tuple[Player, ...] = ()
+    node_numbers: bytes = b""
+    """For each item, its place in ``nodes``."""
+    player_numbers: bytes = b""
+
+
+_decode_summary = msgspec.msgpack.Decoder(Summary).decode
+
+
+def summary_of(page: GamesPageRecord) -> Summary:
+    """Empty if the page's items have no origins."""
+    return _decode_summary(page.origins) if page.origins else Summary()
+
+
+def rows_of(page: GamesPageRecord) -> list[tuple[Any, ...]]:
+    """(wall_ms, games, rows, files) of each item, and its work_id if the page has a summary."""
+    unpacker = msgpack.Unpacker(use_list=False, read_size=len(page.items), max_buffer_size=len(page.items))
+    unpacker.feed(page.items)
+    return list(unpacker)
+
+
+def items_of(page: GamesPageRecord) -> Iterator[Played]:
+    if not page.origins:
+        return (Played(*row) for row in rows_of(page))
+    _, _, nodes, players, node_numbers, player_numbers = summary_of(page)
+    return (
+        Played(wall_ms, games, rows, files, Origin(work_id, nodes[node], *players[player]))
+        for (wall_ms, games, rows, files, work_id), node, player in zip(
+            rows_of(page), node_numbers, player_numbers, strict=True
+        )
+    )
+
+
+def takes(page: GamesPageRecord, one: Played) -> bool:
+    """Whether the item goes into this page. One that was begun without origins takes no item that has one."""
+    if len(page.items) >= PAGE_BYTES:
+        return False
+    return len(summary_of(page).node_numbers) < SUMMARY_ITEMS_MAX if page.origins else one.origin == UNKNOWN
+
+
+def with_item(page: GamesPageRecord, one: Played) -> GamesPageRecord:
+    origin = one.origin
+    if not page.origins and origin == UNKNOWN:
+        return replace(page, items=page.items + msgpack.packb(one[:4]))
+    known = summary_of(page)
+    nodes, node = _numbered(known.nodes, origin.node)
+    players, player = _numbered(known.players, (origin.model, origin.generation, origin.version))
+    oldest_ms = known.oldest_wall_ms if page.origins else one.wall_ms
+    summary = (one.wall_ms, oldest_ms, nodes, players, known.node_numbers + node, known.player_numbers + player)
+    return replace(page, items=page.items + msgpack.packb((*one[:4], origin.work_id)), origins=msgpack.packb(summary))
+
+
+def _numbered(known: tuple[T, ...], one: T) -> tuple[tuple[T, ...], bytes]:
+    """The list with ``one`` in it, and its place there."""
+    listed = known if one in known else (*known, one)
+    return listed, bytes([listed.index(one)])

@@ -1,0 +1,75 @@
+"""Finds the file of games that a training may have failed on, so that its error can name it by its SHA-256.
+
+A trainer knows a file only by its name. Many files may share that, and ``{files_dir}`` numbers them anew for each
+window. An error such as "Compressed file ended before the end-of-stream marker" names none.
+"""
+
+from __future__ import annotations
+
+import gzip
+import os
+import re
+import time
+import zipfile
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from ringraft.data.store import CHUNK_BYTES, NoSuchFile, open_plain
+from ringraft.state.training.results import SUSPECT, file_named_in
+from ringraft.worker.files.window import LINKS_DIRECTORY, link_names
+from ringraft.worker.task import WINDOW_FILE
+
+WORD: Final = re.compile(r"[^\s/'\"`()\[\]<>=:,;]+")
+OF_COMPRESSION: Final = re.compile(r"zip|zlib|compress|unexpected (end|eof)|EOFError", re.IGNORECASE)
+CHECK_S: Final = 20.0
+"""Compressed files are read for at most this long after a failure, newest first."""
+
+
+def suspect_in(output: str, run: Path, windows: Path) -> str | None:
+    """What to add to the error of a failed training with this last ``output``. Blocks on the disk.
+
+    ``windows`` holds the files. The program may have changed their list in ``run``, so no other file is read.
+    """
+    if (named := file_named_in(output)) is not None:
+        return SUSPECT.format(name=named[0], sha256=named[1].hex())
+    try:
+        with open_plain(run / WINDOW_FILE) as file:
+            listed = [Path(os.fsdecode(line)) for line in file.read().splitlines()]
+    except NoSuchFile:
+        return None
+    paths = [path for path in listed if path.is_relative_to(windows) and ".." not in path.parts]
+    names = list(link_names(paths)) if (run / LINKS_DIRECTORY).is_dir() else [path.name for path in paths]
+    known = set(names)
+    name = next((word for each in reversed(WORD.findall(output)) if (word := each.rstrip(".")) in known), None)
+    files = [one for one in zip(names, paths, strict=True) if name in (None, one[0])]
+    if name is None or len(files) > 1:
+        files = _damaged(files) if name is not None or OF_COMPRESSION.search(output) else []
+    found = file_named_in(str(files[0][1])) if files else None
+    return None if found is None else SUSPECT.format(name=files[0][0], sha256=found[1].hex())
+
+
+def _damaged(files: Sequence[tuple[str, Path]]) -> list[tuple[str, Path]]:
+    """The newest file that cannot be decompressed, if there is time to find it."""
+    until_s = time.monotonic() + CHECK_S
+    for one in reversed(files):
+        if time.monotonic() > until_s:
+            break
+        try:
+            _read(one[1], until_s)
+        except (EOFError, gzip.BadGzipFile, zipfile.BadZipFile, zlib.error):
+            return [one]
+        except (NoSuchFile, OSError, RuntimeError, ValueError):
+            continue  # Such as an encrypted archive, which may be sound.
+    return []
+
+
+def _read(path: Path, until_s: float) -> None:
+    with open_plain(path) as file:
+        if path.suffix == ".gz":
+            with gzip.open(file) as content:
+                while content.read(CHUNK_BYTES) and time.monotonic() < until_s:
+                    pass
+        elif path.suffix in (".npz", ".zip"):
+            zipfile.ZipFile(file).close()  # An archive that is cut short has lost its directory.
