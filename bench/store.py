@@ -1,8 +1,7 @@
-"""A worker's uploads and downloads beside a plain client of the same object store, and the leader's list of the store.
+"""A worker's uploads and downloads beside a plain client of the same object store.
 
     python -m bench.store                   over a link of 200 Mbit/s to SeaweedFS; about a minute
     python -m bench.store --mbit 0          over loopback, where the CPU is the limit
-    python -m bench.store --list 500000     the leader's cost of listing this many files, from a simulated store
 
 The plain client is obstore with the credentials. Both move four files at a time. The worker also hashes each file, asks
 the leader for URLs, and syncs and verifies what it downloads. The two alternate, and the median round is shown.
@@ -17,11 +16,9 @@ import os
 import statistics
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
-
-import psutil
 
 from bench.cluster import Cluster
 from chaos.live import object_store
@@ -29,8 +26,6 @@ from chaos.machine import machine_line
 from ringraft.client import Client
 from ringraft.data.files import Files
 from ringraft.data.objects.access import Access
-from ringraft.data.objects.bucket import Bucket, Object
-from ringraft.data.objects.index import Index
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.store import Store
 from ringraft.worker.files.staging import TRANSFERS_MAX
@@ -95,42 +90,11 @@ async def transfers(directory: Path, endpoint: str) -> None:
             files.close()
 
 
-class Simulated(Bucket):
-    """Lists made-up files without a server."""
-
-    def __init__(self, count: int) -> None:
-        self._count = count
-
-    async def folders(self, folder: str | None = None) -> list[str]:
-        return [f"{number:02x}" for number in range(256)]
-
-    async def objects(self, folder: str) -> AsyncIterator[Object]:
-        for number in range(self._count // 256):
-            yield Object(f"{folder}/{folder[-2:]}{number:062x}", 3_000_000, 1.7e9, "")
-            if number % 1000 == 0:
-                await asyncio.sleep(0)
-
-
-async def listing(count: int) -> None:
-    index, process, stall_s = Index("f"), psutil.Process(), 0.0
-    before, begun_s = process.memory_info().rss, time.process_time()
-    task = asyncio.create_task(index.list(Simulated(count)))
-    while not task.done():
-        turn_s = time.process_time()
-        await asyncio.sleep(0)
-        stall_s = max(stall_s, time.process_time() - turn_s)
-    took_s, grown = time.process_time() - begun_s, process.memory_info().rss - before
-    print(f"{len(index)} files: {took_s:.1f} s of CPU, {grown >> 20} MiB, longest turn {stall_s * 1000:.0f} ms of CPU")
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mbit", type=float, default=200.0, help="the link's speed in each direction; 0: no limit")
-    parser.add_argument("--list", type=int, metavar="FILES", help="measure the listing instead")
     arguments = parser.parse_args()
     print(machine_line())
-    if arguments.list:
-        return asyncio.run(listing(arguments.list))
     if object_store.find_weed() is None:
         parser.error(object_store.MISSING)
     with contextlib.ExitStack() as stack:

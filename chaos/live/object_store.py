@@ -17,7 +17,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from ringraft.cli.demo.ports import free_ports
 from ringraft.config import isolated_environment
@@ -33,6 +33,8 @@ PORT_FLAGS: Final = tuple(
 )
 START_S: Final = 120.0
 FAULTS: Final = ("down", "hung", "slow", "full", "refusing")
+HABITS: Final = ("needs_length", "no_bulk_deletion", "no_copy", "no_deletion", "no_parts")
+"""The first two are how Google Cloud Storage behaves. The others stand for a key that lacks one permission."""
 SLOW_S: Final = 0.5
 PACKET_BYTES: Final = 1500
 BURST_S: Final = 0.01
@@ -73,7 +75,7 @@ def seaweedfs(directory: Path) -> Iterator[str]:
         host, until_s = f"127.0.0.1:{ports[0]}", time.monotonic() + START_S
         # The server takes one write at once, and then holds the others until it is 15 s old.
         for path in (f"/{BUCKET}", f"/{BUCKET}/first", f"/{BUCKET}/ready"):
-            while not _put(host, path):
+            while not _signed(host, "PUT", path, b"ready" * (path.count("/") - 1)):
                 assert server.poll() is None and time.monotonic() < until_s, f"see {directory}/weed.log"
                 time.sleep(0.1)
         yield f"http://{host}"
@@ -85,20 +87,34 @@ def seaweedfs(directory: Path) -> Iterator[str]:
                 left.unlink(missing_ok=True)
 
 
-def _put(host: str, path: str) -> bool:
-    """Send a signed PUT. obstore cannot create a bucket."""
-    at, body = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), b"ready" * (path.count("/") - 1)
+def versioned_bucket(endpoint: str, name: str) -> None:
+    """Create a bucket that keeps deleted objects as old versions, as those of Backblaze B2 do."""
+    host, enabled = endpoint.removeprefix("http://"), b"<Status>Enabled</Status>"
+    assert _signed(host, "PUT", f"/{name}")
+    assert _signed(
+        host, "PUT", f"/{name}?versioning=", b"<VersioningConfiguration>%s</VersioningConfiguration>" % enabled
+    )
+
+
+def free_version(endpoint: str, path: str, version: str) -> None:
+    """Delete an old version, as a lifecycle rule does."""
+    assert _signed(endpoint.removeprefix("http://"), "DELETE", f"/{path}?versionId={version}")
+
+
+def _signed(host: str, method: str, target: str, body: bytes = b"") -> bool:
+    """Send a request that obstore cannot."""
+    at, (path, _, query) = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), target.partition("?")
     scope, key = f"{at[:8]}/{REGION}/s3/aws4_request", f"AWS4{SECRET_KEY}".encode()
     headers = {"host": host, "x-amz-content-sha256": hashlib.sha256(body).hexdigest(), "x-amz-date": at}
     lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
-    request = f"PUT\n{path}\n\n{lines}\n{';'.join(headers)}\n{headers['x-amz-content-sha256']}"
+    request = f"{method}\n{path}\n{query}\n{lines}\n{';'.join(headers)}\n{headers['x-amz-content-sha256']}"
     for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{at}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"):
         key = hmac.digest(key, part.encode(), "sha256")
     signed = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{scope}, SignedHeaders={';'.join(headers)}, Signature={key.hex()}"
     headers |= {"authorization": signed, "content-type": "application/octet-stream"}
     try:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(urllib.request.Request(f"http://{host}{path}", body, headers, method="PUT"), timeout=30):
+        with opener.open(urllib.request.Request(f"http://{host}{target}", body, headers, method=method), timeout=30):
             return True
     except OSError as error:
         getattr(error, "close", lambda: None)()
@@ -106,13 +122,17 @@ def _put(host: str, path: str) -> bool:
 
 
 class FaultyProxy:
-    """Passes connections on to a server, on a thread of its own. Set ``fault`` to one of ``FAULTS``, or to None."""
+    """Passes connections on to a server, on a thread of its own.
+
+    Set ``fault`` to one of ``FAULTS`` or to None, and ``habits`` to some of ``HABITS``.
+    """
 
     def __init__(self, endpoint: str, bytes_per_s: float = math.inf) -> None:
         """``bytes_per_s`` limits each direction, over all connections."""
         self._bytes_per_s = bytes_per_s
         self._busy_until_s = {True: 0.0, False: 0.0}
         self.fault: str | None = None
+        self.habits: set[str] = set()
         self._port = int(endpoint.rpartition(":")[2])
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
@@ -146,6 +166,21 @@ class FaultyProxy:
                 for task in tasks:
                     task.cancel()
 
+    def _refusal(self, method: bytes, head: bytes) -> tuple[int, str] | None:
+        """The status and code with which a request is refused, if it is."""
+        if self.fault == "refusing" or (self.fault == "full" and method == b"PUT"):
+            return REFUSALS[self.fault]
+        line, denied = head.partition(b"\r\n")[0], (403, "AccessDenied")
+        has_length = b"\ncontent-length:" in head or b"\ntransfer-encoding:" in head
+        refusals: dict[str, tuple[int, str] | Literal[False]] = {
+            "needs_length": method in (b"PUT", b"POST") and not has_length and (411, "MissingContentLength"),
+            "no_bulk_deletion": b"?delete" in line and (400, "InvalidArgument"),
+            "no_copy": b"\nx-amz-copy-source:" in head and denied,
+            "no_deletion": (b"?delete" in line or method == b"DELETE") and denied,
+            "no_parts": b"?uploads" in line and denied,
+        }
+        return next(filter(None, map(refusals.__getitem__, sorted(self.habits))), None)
+
     async def _pump(
         self, source: asyncio.StreamReader, target: asyncio.StreamWriter, client: asyncio.StreamWriter | None
     ) -> None:
@@ -156,14 +191,13 @@ class FaultyProxy:
                 method = data[:8].partition(b" ")[0] if client is not None and b" HTTP/1.1\r\n" in data else None
                 if method and self.fault == "slow":
                     await asyncio.sleep(SLOW_S)
-                elif client and method and (refusal := REFUSALS.get(self.fault or "")):
-                    if method == b"PUT" or self.fault == "refusing":
-                        body = "" if method == b"HEAD" else f"<Error><Code>{refusal[1]}</Code></Error>"
-                        head = f"HTTP/1.1 {refusal[0]} No\r\nConnection: close\r\nContent-Length: {len(body)}"
-                        client.write(f"{head}\r\n\r\n{body}".encode())
-                        while await source.read(1 << 20):
-                            pass
-                        return
+                elif client and method and (refusal := self._refusal(method, data.partition(b"\r\n\r\n")[0].lower())):
+                    body = "" if method == b"HEAD" else f"<Error><Code>{refusal[1]}</Code></Error>"
+                    head = f"HTTP/1.1 {refusal[0]} No\r\nConnection: close\r\nContent-Length: {len(body)}"
+                    client.write(f"{head}\r\n\r\n{body}".encode())
+                    while await source.read(1 << 20):
+                        pass
+                    return
                 if len(data) > PACKET_BYTES:  # Single packets pass between those of other connections.
                     busy, now_s = self._busy_until_s, time.monotonic()
                     busy[client is None] = max(now_s - BURST_S, busy[client is None]) + len(data) / self._bytes_per_s

@@ -11,13 +11,18 @@ import heapq
 import sqlite3
 from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
+from ringraft.data.fingerprints import among, fingerprint
 from ringraft.settings.tree import DataSettings
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
 from ringraft.training.history.models import model_files
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
 
 T = TypeVar("T")
 FILES_AT_ONCE: Final = 1000
@@ -28,7 +33,7 @@ class Archive(Protocol):
     async def read(self, query: Callable[[sqlite3.Connection], T]) -> T: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Retention:
     """The retention of each file. It is never changed, so a thread may read it."""
 
@@ -45,6 +50,16 @@ class Retention:
     def of(self, sha256: str) -> float:
         """The seconds after which the file expires, if nothing refers to it."""
         return self.others.get(sha256, self.default_s)
+
+    def of_all(self, keys: NDArray[Any]) -> NDArray[Any]:
+        """For each fingerprint, no more than what ``of`` returns for its file. Call it in a thread."""
+        return self.default_s * ~among(self._other_keys, keys)
+
+    @cached_property
+    def _other_keys(self) -> NDArray[Any]:
+        import numpy as np
+
+        return np.sort(np.fromiter(map(fingerprint, map(bytes.fromhex, self.others)), np.uint64))
 
 
 def _by_kind(settings: DataSettings) -> dict[str, float]:

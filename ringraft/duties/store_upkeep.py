@@ -12,7 +12,7 @@ import logging
 import math
 import sqlite3
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -24,14 +24,16 @@ from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
 from ringraft.data.objects import backups
 from ringraft.data.objects.backups import Backup
 from ringraft.data.objects.bucket import NoSuchKey, StoreFault
-from ringraft.data.objects.index import Entry, Index
+from ringraft.data.objects.index import SHARDS, Entry, Index
 from ringraft.data.objects.layout import file_key
 from ringraft.data.objects.service import ObjectStore
+from ringraft.data.objects.trial import keeps_versions
 from ringraft.data.objects.writer import Writer
 from ringraft.data.store import IDLE_S
 from ringraft.duties.duty import PROPOSE_S, Duty, DutyContext
 from ringraft.duties.file_references import referenced
 from ringraft.duties.file_replication import COLLECT_EVERY_S, FileReplicator
+from ringraft.duties.retention import Retention
 from ringraft.settings.tree import Settings
 from ringraft.state.model import TOKENS_PER_ENTRY
 from ringraft.state.tables import Tables
@@ -45,13 +47,19 @@ TASK_S: Final = 3600.0
 RETRY_S: Final = 60.0
 LIST_EVERY_S: Final = 6 * 3600.0
 """The leader lists the store again this often, to notice objects that someone else has deleted."""
+TURN_S: Final = 60.0
+"""A long listing or collection stops after about this time and goes on later, so that backups are on time."""
+VERSIONS_EVERY_S: Final = 3600.0
 INCOMING_KEPT_S: Final = 86_400.0
 """An upload that was not committed within this time is deleted."""
 REPLACED_KEPT_S: Final = 900.0
 """How long a replaced checkpoint stays, because an export or a backup may be copying it."""
 DELETED_AT_ONCE: Final = 1000
+CHOSEN_AT_ONCE: Final = 20_000
+"""The files that are compared with the backups' lists in one pass. It bounds the memory of a collection."""
 DELETE_S: Final = 60.0
 
+LISTING: Final = "listing the store"
 DELETING: Final = "deleting files"
 
 Garbage = dict[str, Entry]
@@ -104,8 +112,11 @@ class StoreUpkeep(Duty):
         self._backup = backup
         self._settings = settings
         self._cache = cache
-        self._epoch: object = None
+        self._epoch: object = ()
         self._due_s: dict[str, float] = {}
+        self._outdated_s = self._clock.monotonic_s()
+        self._next_shard: dict[str, int] = {}
+        """By folder: where an unfinished collection goes on."""
         self._replaced_s: dict[str, float] = {}
         """When each checkpoint file was first seen to be obsolete."""
 
@@ -113,16 +124,22 @@ class StoreUpkeep(Duty):
         """Do the work that is due."""
         store, epoch = self._store, self._consensus.status().epoch if self.leads() else None
         if epoch != self._epoch:
-            self._epoch, store.indexes, store.upkeep_faults, store.last_backup = epoch, {}, {}, None
+            self._epoch, store.upkeep_faults, store.last_backup, store.keeps_versions = epoch, {}, None, False
+            self._outdated_s, self._next_shard = self._clock.monotonic_s(), {}
+            await store.drop_indexes()
             self._due_s = {DELETING: self._clock.monotonic_s() + COLLECT_EVERY_S}
         if not store.is_readable:
             return
-        with suppress(StoreFault):  # These keys are deleted with the abandoned uploads instead.
-            await self.writer.delete_committed()
+        try:
+            async with self._bucket.within(DELETE_S):
+                await self.writer.delete_committed()
+        except StoreFault:
+            store.suspect()  # The probe shows why. These keys are deleted with the abandoned uploads instead.
         if epoch is not None:
-            await self._when_due("listing the store", self._list)
+            await self._when_due(LISTING, self._list)
             if store.is_ready:
                 await self._when_due("the backup", self._back_up)
+                await self._when_due("the check for old versions", self._check_versions)
             await self._when_due(DELETING, self._collect)
 
     async def _when_due(self, name: str, task: Callable[[], Awaitable[float]]) -> None:
@@ -143,8 +160,17 @@ class StoreUpkeep(Duty):
         self._due_s[name] = self._clock.monotonic_s() + again_s
 
     async def _list(self) -> float:
-        await self._store.relist()
-        return LIST_EVERY_S
+        if self._clock.monotonic_s() - self._outdated_s >= LIST_EVERY_S:
+            self._outdated_s = self._clock.monotonic_s()
+            for index in self._store.indexes.values():
+                index.outdate()
+        if self._store.is_stale:
+            await self._store.list_stale(TURN_S)
+        return 0.0
+
+    async def _check_versions(self) -> float:
+        self._store.keeps_versions = await keeps_versions(self._bucket, self._clock.wall_ms() / 1000)
+        return VERSIONS_EVERY_S
 
     # Backups.
 
@@ -212,47 +238,64 @@ class StoreUpkeep(Duty):
     async def _collect(self) -> float:
         if not self._store.is_listed:
             return RETRY_S
-        if DELETING in self._store.upkeep_faults:
-            await asyncio.sleep(min(DELETE_S, self._settings.data.sync_s))
-            self.writer.end_failed_deletions()
         await self._store.probe()
-        now_s, replaced_s = await self._store.now_wall_s(), {}
+        now_s, until_s = await self._store.now_wall_s(), self._clock.monotonic_s() + TURN_S
         own = await self._own_folders()
         for index in [one for one in self._store.indexes.values() if one.folder in own]:
-            await self._consensus.read_barrier(deadline_s=PROPOSE_S)
-            seq, saves = self._tables.items.newest_seq, _Saves.of(self._tables, self._replica.machine.index)
-            if (in_use := await self._files.references()) is None:
+            if not await self._collect_in(index, now_s, until_s):
                 return RETRY_S
-            garbage, checkpoints = await self._unreferenced(index, in_use, now_s)
+        if self._next_shard:
+            return 0.0
+        for folder in own:
+            async for page in self._bucket.pages(f"{folder}/incoming"):
+                await self._bucket.delete([one.key for one in page if now_s - one.stored_wall_s > INCOMING_KEPT_S])
+        indexes = self._store.indexes.values()
+        self._replaced_s = {name: at for name, at in self._replaced_s.items() if any(one.get(name) for one in indexes)}
+        return COLLECT_EVERY_S
+
+    async def _collect_in(self, index: Index, now_s: float, until_s: float) -> bool:
+        """Delete a folder's expired files until ``until_s``, and at least some. False if nothing may be deleted now."""
+        await self._consensus.read_barrier(deadline_s=PROPOSE_S)
+        seq, saves = self._tables.items.newest_seq, _Saves.of(self._tables, self._replica.machine.index)
+        if (in_use := await self._files.references()) is None:
+            return False
+        retention, number = self._files.retention, self._next_shard.pop(index.folder, 0)
+        while number < SHARDS:
+            garbage, checkpoints, number = await self._unreferenced(index, number, in_use, retention, now_s)
             await self._spare_backups(garbage, checkpoints)
             for sha256, entry in checkpoints.items():
                 if sha256 in self._replaced_s or await self._is_replaced(index, sha256, entry, saves):
-                    replaced_s[sha256] = self._replaced_s.get(sha256, self._clock.monotonic_s())
-                    if self._clock.monotonic_s() - replaced_s[sha256] >= REPLACED_KEPT_S:
+                    since_s = self._replaced_s.setdefault(sha256, self._clock.monotonic_s())
+                    if self._clock.monotonic_s() - since_s >= REPLACED_KEPT_S:
                         garbage[sha256] = entry
             await self._delete(index, list(garbage.items()), seq)
-        self._replaced_s = replaced_s
-        for folder in own:
-            incoming = self._bucket.objects(f"{folder}/incoming")
-            await self._bucket.delete(
-                [one.key async for one in incoming if now_s - one.stored_wall_s > INCOMING_KEPT_S]
-            )
-        return COLLECT_EVERY_S
+            if number < SHARDS and self._clock.monotonic_s() >= until_s:
+                self._next_shard[index.folder] = number
+                break
+        return True
 
-    async def _unreferenced(self, index: Index, in_use: Container[str], now_s: float) -> tuple[Garbage, Garbage]:
-        """Return the unreferenced files that have expired, and the other unreferenced files of checkpoints."""
+    async def _unreferenced(
+        self, index: Index, number: int, in_use: Container[str], retention: Retention, now_s: float
+    ) -> tuple[Garbage, Garbage, int]:
+        """Search some shards from ``number`` on.
+
+        Returns the unreferenced files that have expired, the other unreferenced checkpoints, and the next shard.
+        """
         expired: Garbage = {}
         checkpoints: Garbage = {}
-        for shard in index.shards():
-            for sha256, entry in shard:
-                if sha256 in in_use:
-                    continue
-                if now_s - entry.used_wall_s > max(IDLE_S, self._files.retention.of(sha256)):
-                    expired[sha256] = entry
-                elif entry.is_checkpoint and sha256 not in self._files.retention.last_checkpoints:
-                    checkpoints[sha256] = entry
-            await asyncio.sleep(0)
-        return expired, checkpoints
+        while number < SHARDS and len(expired) < CHOSEN_AT_ONCE:
+            async for some in index.search(number, now_s, lambda keys: retention.of_all(keys).clip(min=IDLE_S)):
+                for sha256, entry in some:
+                    if sha256 in in_use or sha256 in retention.last_checkpoints:
+                        self._replaced_s.pop(sha256, None)
+                    if sha256 in in_use:
+                        continue
+                    if now_s - entry.used_wall_s > max(IDLE_S, retention.of(sha256)):
+                        expired[sha256] = entry
+                    elif entry.is_checkpoint and sha256 not in retention.last_checkpoints:
+                        checkpoints[sha256] = entry
+            number += 1
+        return expired, checkpoints, number
 
     async def _spare_backups(self, *candidates: Garbage) -> None:
         """Drop the files that a backup of this cluster or of a relative refers to."""

@@ -21,6 +21,7 @@ from ringraft.rescue.live import backup_frames
 from ringraft.settings.tree import Settings
 
 CACHE_DIRECTORY = "backup-files"
+INDEX_DIRECTORY = "store-index"
 
 
 def open_store(
@@ -38,8 +39,9 @@ def open_store(
         return folder_of(identity().cluster_id or "", formation_id) if formation_id else None
 
     access = partial(configured_access, settings.data, aws_variables())
+    directory = settings.node.data_dir.absolute() / INDEX_DIRECTORY
     try:
-        return ObjectStore(access, node_id=settings.node.node_id, folder=folder, clock=clock)
+        return ObjectStore(access, node_id=settings.node.node_id, folder=folder, clock=clock, directory=directory)
     except BadAccess as fault:
         raise StartRefused(str(fault)) from None
 

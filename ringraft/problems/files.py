@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide.promotion import GAMES
@@ -72,6 +73,9 @@ def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
 def replication(status: Status) -> Iterator[Problem]:
     if fault := (status["store"] or {}).get("fault"):
         yield Problem("store_failing", "", ERROR, fault, "see ringraft data status", PAGE)
+    if (status["store"] or {}).get("keeps_versions"):
+        fix = f"{VERSIONS_FIX}; this warning ends when the rule has freed a test object"
+        yield Problem("store_keeps_versions", "", WARNING, f"the object store {KEEPS_VERSIONS}", fix, PAGE)
     if status["waiting"]:
         cause = f"{counted(status['waiting'], 'file')} with too few copies cannot be copied now"
         down = [one["node_id"] for one in status["nodes"] if not one["is_up"]]

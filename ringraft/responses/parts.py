@@ -46,5 +46,6 @@ class Store(TypedDict):
     fault: str | None
     files: int | None
     size_bytes: int | None
+    keeps_versions: bool
     unmoved: int
     last_backup: StoredBackup | None

@@ -23,12 +23,14 @@ from chaos.live.object_store import BUCKET, CREDENTIALS, FaultyProxy, find_weed,
 from ringraft.base.clock import SystemClock
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
+from ringraft.data.objects import trial, writer
 from ringraft.data.objects.bucket import Bucket
 from ringraft.data.objects.layout import file_key, folder_of, parts_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.duties import store_upkeep
 from ringraft.duties.duty import DutyContext
+from ringraft.problems.files import replication
 from ringraft.rescue.live import backup_frames
 from ringraft.state.commands import Configure, Tick
 from ringraft.state.model import Command
@@ -375,7 +377,9 @@ class Leader:
         self.cluster, self.directory = fake_node.FakeCluster(), directory / formation_id
         self.folder = folder_of("c", formation_id)
         access = partial(object_store.access, endpoint, prefix)
-        self.store = ObjectStore(access, node_id="n1", folder=lambda: self.folder, clock=SystemClock())
+        self.store = ObjectStore(
+            access, node_id="n1", folder=lambda: self.folder, clock=SystemClock(), directory=self.directory / "index"
+        )
 
     async def start(self, **data):
         self.directory.mkdir()
@@ -455,6 +459,76 @@ async def test_expired_files_are_deleted_from_a_full_store(leader, endpoint):
         assert "507" in one.store.fault and not await one.has(loose)
 
 
+async def test_files_are_stored_and_deleted_in_a_store_that_behaves_like_googles(leader, endpoint):
+    with FaultyProxy(endpoint) as proxy:
+        proxy.habits = {"needs_length", "no_bulk_deletion"}
+        one = await leader(through=proxy.endpoint)
+        await one.store.try_when_due()
+        pinned, loose = await one.put(noise(), pin=True), await one.put(noise())
+        await one.round()
+        assert (await one.has(pinned), await one.has(loose), await one.keys("incoming")) == (True, False, [])
+
+
+@pytest.mark.parametrize(
+    ("habit", "step"), [("no_copy", "a copy"), ("no_deletion", "a deletion"), ("no_parts", "an upload in parts")]
+)
+async def test_the_probe_finds_each_kind_of_request_that_a_store_refuses(leader, endpoint, habit, step):
+    with FaultyProxy(endpoint) as proxy:
+        one = await leader(through=proxy.endpoint)
+        proxy.habits = {habit}
+        await one.store.try_when_due()
+        assert one.store.fault.startswith(f"{step} failed") and "AccessDenied" in one.store.fault
+        proxy.habits = set()
+        await one.store.try_when_due()
+        assert one.store.fault is None
+
+
+async def test_a_refused_deletion_is_shown_until_it_succeeds_and_blocks_no_upload_for_good(
+    leader, endpoint, monkeypatch
+):
+    monkeypatch.setattr(writer, "LATE_DELETION_S", 0.0)
+    with FaultyProxy(endpoint) as proxy:
+        one, data = await leader(through=proxy.endpoint), noise()
+        loose, again = await one.put(noise()), await one.put(data)
+        proxy.habits = {"no_deletion"}
+        for _ in range(2):
+            one.upkeep.collect_soon()
+            await one.upkeep.run()
+            assert "AccessDenied" in one.store.upkeep_faults[store_upkeep.DELETING]
+        await one.put(data, pin=True)
+        proxy.habits = set()
+        one.upkeep._due_s.clear()  # The backup has failed too, and waits for its next try.
+        await one.round()
+        assert (await one.has(loose), await one.has(again)) == (False, True)
+
+
+async def test_a_bucket_that_keeps_deleted_objects_is_named_until_a_rule_frees_them(leader, endpoint):
+    one = await leader()
+    assert not one.store.keeps_versions
+    object_store.versioned_bucket(endpoint, "versioned")
+    bucket, now_s = Bucket(replace(object_store.access(endpoint, "p"), bucket="versioned")), time.time()
+    for _ in range(2):
+        assert await trial.keeps_versions(bucket, now_s)
+    object_store.free_version(endpoint, "versioned/p/probe-deleted", (await bucket.read("probe-versions"))[2:].decode())
+    for _ in range(2):
+        assert not await trial.keeps_versions(bucket, now_s)
+    assert await trial.keeps_versions(bucket, now_s + 2 * trial.FREED_WITHIN_S), "the rule was removed"
+    status = {"store": one.store.status() | {"keeps_versions": True}, "waiting": 0, "awaits_check": False}
+    assert [problem.kind for problem in replication(status)] == ["store_keeps_versions"]
+
+
+async def test_no_variable_adds_to_the_credentials_of_a_file_or_replaces_the_endpoint(endpoint, monkeypatch):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "of-another-account")
+    monkeypatch.setenv("AWS_SKIP_SIGNATURE", "true")
+    with FaultyProxy(endpoint) as other:
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", other.endpoint)
+        bucket = Bucket(object_store.access(endpoint, fresh("runs/p")))
+        url = await bucket.sign("GET", "key")
+        assert url.startswith(f"{endpoint}/") and "Token" not in url
+        await trial.try_everything(bucket, "trial")
+    assert "Token=own" in await Bucket(replace(bucket.access, session_token="own")).sign("GET", "key")
+
+
 async def test_a_leader_that_cannot_confirm_its_office_deletes_nothing(leader):
     one = await leader()
     loose = await one.put(noise())
@@ -497,7 +571,7 @@ async def test_a_file_above_the_limit_of_one_put_is_stored_in_parts(leader, monk
         "GET", one.node.url, f"/data/file/{sha256}", None, {"Range": "bytes=99990-100010"}, 60
     )
     assert through.content == data[99_990:100_011]
-    await one.store.indexes[one.folder].list(one.store.bucket)
+    await one.store.relist()
     assert one.store.size(sha256) == size
     await one.round()
     assert await one.keys("files") == []

@@ -7,12 +7,13 @@ import contextlib
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from ringraft.data.objects.access import Access
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
+    from obstore.store import S3Credential, S3Store
 
 CONNECT_S: Final = 5.0
 STALL_S: Final = 120.0
@@ -23,7 +24,11 @@ RETRIES: Final = 2
 """Callers retry for longer, and report the reason meanwhile."""
 URL_S: Final = 3600.0
 """How long a presigned URL is valid. A transfer needs only to start within this time."""
-PAGE_KEYS: Final = 1000
+PAGE_KEYS: Final = 250
+"""The objects of a listing that are handled in one step. A request brings a thousand."""
+SINGLE_DELETIONS_AT_ONCE: Final = 100
+NO_BULK_DELETION: Final = (400, 403, 405, 411, 501)
+"""How stores answer that delete only single objects, such as Google Cloud Storage and NetApp ONTAP."""
 REASON_CHARS_MAX: Final = 200
 
 CREDENTIALS_FIX: Final = "check the voters' AWS_ variables or data.store_credentials_file"
@@ -40,6 +45,9 @@ FIXES: Final = {
 
 class StoreFault(Exception):
     """A request to the store failed. The message has the reason, and no credential."""
+
+    status: int | None = None
+    """The HTTP status, if the store has answered with one."""
 
 
 class NoSuchKey(StoreFault):
@@ -64,44 +72,33 @@ class Bucket:
 
     def use(self, access: Access) -> None:
         """Make all further requests with ``access``."""
-        from obstore.store import S3Store
-
-        self.access = access
-        with self._reported():
-            self._store = S3Store(
-                access.bucket,
-                prefix=access.prefix or None,
-                config={
-                    "region": access.region,
-                    "access_key_id": access.key_id,
-                    "secret_access_key": access.secret_key,
-                    **({"session_token": access.session_token} if access.session_token else {}),
-                    **({"endpoint": access.endpoint} if access.endpoint else {}),
-                },
-                client_options={
-                    "allow_http": (access.endpoint or "").startswith("http://"),
-                    "connect_timeout": timedelta(seconds=CONNECT_S),
-                    "read_timeout": timedelta(seconds=STALL_S),
-                    "timeout": timedelta(seconds=REQUEST_S),
-                },
-                retry_config={"max_retries": RETRIES},
-            )
+        with self._reported(access):
+            store, single = _client(access), _client(access, disable_bulk_delete=True)
+            # The library sends a copy without a length, which Google Cloud Storage and Swift answer with 411.
+            self._copier = _client(access, headers={"Content-Length": "0"})
+        self.access, self._store, self._single = access, store, single
+        self._deletes_singly = False
 
     @contextlib.contextmanager
-    def _reported(self) -> Iterator[None]:
+    def _reported(self, access: Access | None = None) -> Iterator[None]:
         from obstore.exceptions import BaseError
 
         try:
             yield
         except (BaseError, OSError) as error:
             is_absent = isinstance(error, FileNotFoundError) and "NoSuchBucket" not in str(error)
-            kind = NoSuchKey if is_absent else StoreFault
-            raise kind(f"the object store {self.access.url} {self._reason(str(error))}") from None
+            access, status = access or self.access, re.search(r"status code: (\d{3})", str(error))
+            reason = self._reason(access, str(error), status)
+            fault = (NoSuchKey if is_absent else StoreFault)(f"the object store {access.url} {reason}")
+            fault.status = None if status is None else int(status[1])
+            raise fault from None
 
-    def _reason(self, error: str) -> str:
-        status = re.search(r"status code: (\d{3})", error)
+    @staticmethod
+    def _reason(access: Access, error: str, status: re.Match[str] | None) -> str:
+        if kept := re.search(r"DeleteObjects request failed for key .*\(code: (\w{1,80})\)", error):
+            return f"refuses to delete an object ({kept[1]}); {FIXES['AccessDenied']}"
         if status is None:
-            where = self.access.endpoint or f"AWS in {self.access.region}"
+            where = access.endpoint or f"AWS in {access.region}"
             causes = re.findall(r'(?:message|error): "([^"]+)"', error)
             summary = error.partition("\n")[0].rpartition(" - ")[2]  # What precedes it describes the request.
             cause = "timed out" if "TimedOut" in error else causes[-1] if causes else summary
@@ -152,34 +149,99 @@ class Bucket:
             async for chunk in (await self._store.get_async(key)).stream(min_chunk_size=1 << 20):
                 yield bytes(chunk)
 
-    async def write(self, key: str, content: bytes | AsyncIterator[bytes]) -> None:
-        """Write an object. It appears whole or not at all."""
+    async def has_version(self, key: str, version: str) -> bool:
+        """Whether the store still has a version of an object. True also if the key may not ask."""
+        try:
+            with self._reported():
+                await self._store.get_async(key, options={"version": version, "head": True})
+        except StoreFault as fault:
+            if isinstance(fault, NoSuchKey) or fault.status in (400, 405, 501):
+                return False
+            if fault.status != 403:
+                raise
+        return True
+
+    async def write(self, key: str, content: bytes | AsyncIterator[bytes], *, in_parts: bool = False) -> str | None:
+        """Write an object, and return its version if it has one. It appears whole or not at all."""
         with self._reported():
-            await self._store.put_async(key, content, max_concurrency=2)
+            done = await self._store.put_async(key, content, max_concurrency=2, use_multipart=in_parts or None)
+        return None if done["version"] == "null" else done["version"]
 
     async def copy(self, source: str, target: str) -> None:
         """Copy an object inside the store."""
         with self._reported():
-            await self._store.copy_async(source, target, overwrite=True)
+            await self._copier.copy_async(source, target, overwrite=True)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        if keys:
-            with self._reported():
-                await self._store.delete_async(list(keys))
+        """Delete objects in bulk, or one by one if the store can do only that."""
+        if not keys:
+            return
+        if not self._deletes_singly:
+            try:
+                with self._reported():
+                    return await self._store.delete_async(list(keys))
+            except StoreFault as fault:
+                if fault.status not in NO_BULK_DELETION:
+                    raise
+
+        async def delete_one(key: str) -> None:
+            with contextlib.suppress(NoSuchKey), self._reported():  # Google Cloud Storage answers 404 for none.
+                await self._single.delete_async(key)
+
+        for first in range(0, len(keys), SINGLE_DELETIONS_AT_ONCE):
+            some = map(delete_one, keys[first : first + SINGLE_DELETIONS_AT_ONCE])
+            for outcome in await asyncio.gather(*some, return_exceptions=True):
+                if outcome is not None:
+                    raise outcome
+        self._deletes_singly = True
+
+    async def pages(self, folder: str) -> AsyncIterator[list[Object]]:
+        """Yield the objects below ``folder``, some at a time."""
+        with self._reported():
+            async for page in self._store.list_async(folder, chunk_size=PAGE_KEYS):
+                for first in range(0, len(page), PAGE_KEYS):
+                    yield [_object(one) for one in page[first : first + PAGE_KEYS]]
+                    await asyncio.sleep(0)
 
     async def objects(self, folder: str) -> AsyncIterator[Object]:
         """Yield every object below ``folder``."""
-        with self._reported():
-            async for page in self._store.list_async(folder, chunk_size=PAGE_KEYS):
-                for one in page:
-                    yield _object(one)
-                await asyncio.sleep(0)
+        async for page in self.pages(folder):
+            for one in page:
+                yield one
 
     async def folders(self, folder: str | None = None) -> list[str]:
         """Return the names of the folders directly in ``folder``."""
         with self._reported():
             found = await self._store.list_with_delimiter_async(folder)
         return [path.rstrip("/").rpartition("/")[2] for path in found["common_prefixes"]]
+
+
+def _client(access: Access, headers: dict[str, str] | None = None, **options: bool) -> S3Store:
+    """The library also reads the ``AWS_`` variables. None of them may replace a part of ``access``, or add to it."""
+    from obstore.store import S3Store
+
+    credential: S3Credential = {
+        "access_key_id": access.key_id,
+        "secret_access_key": access.secret_key,
+        "token": access.session_token,
+        "expires_at": None,
+    }
+    endpoints = dict.fromkeys(("endpoint", "aws_endpoint_url_s3"), access.endpoint) if access.endpoint else {}
+    config: Any = {"region": access.region, "skip_signature": False, **endpoints, **options}
+    return S3Store(
+        access.bucket,
+        prefix=access.prefix or None,
+        config=config,
+        credential_provider=lambda: credential,
+        client_options={
+            "allow_http": (access.endpoint or "").startswith("http://"),
+            "connect_timeout": timedelta(seconds=CONNECT_S),
+            "read_timeout": timedelta(seconds=STALL_S),
+            "timeout": timedelta(seconds=REQUEST_S),
+            "default_headers": headers or {},
+        },
+        retry_config={"max_retries": RETRIES},
+    )
 
 
 def _object(meta: ObjectMeta) -> Object:

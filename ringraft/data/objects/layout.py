@@ -6,7 +6,8 @@
     FOLDER/files/ab/abcd….checkpoint    marks a checkpoint's file, which may be deleted before it expires
     FOLDER/incoming/                uploads that are not committed yet
     FOLDER/backups/TIME.backup      a backup; TIME.files beside it lists the files that it refers to
-    FOLDER/probe-NODE               written by each voter to test the store
+    FOLDER/probe-NODE               written by each voter to test the store, like FOLDER/trial-NODE/
+    probe-versions                  the version of a deleted object, while the bucket keeps versions
 
 Parts are objects of their own, because the parts of a multipart upload cannot be presigned with obstore.
 """

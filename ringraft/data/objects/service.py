@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
+import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from ringraft.base.clock import Clock
@@ -16,6 +19,7 @@ from ringraft.data.objects.access import Access, BadAccess
 from ringraft.data.objects.bucket import Bucket, StoreFault
 from ringraft.data.objects.index import Index
 from ringraft.data.objects.layout import USED, file_key, parts_of, relatives_of
+from ringraft.data.objects.trial import try_everything
 from ringraft.responses.parts import Store, StoredBackup
 
 log = logging.getLogger(__name__)
@@ -24,6 +28,8 @@ ANSWER_S: Final = 10.0
 """A store that takes longer for a probe or a lookup counts as failing."""
 REPROBE_S: Final = 1.0
 """The pause between probes while the store fails, and the shortest pause at all."""
+TRIAL_EVERY_S: Final = 600.0
+"""How often a probe goes on to try every kind of request. It does so each time while something fails."""
 REPORT_S: Final = 60.0
 """How long another node's report that it cannot upload is shown, unless it is repeated."""
 SHOWN_MAX: Final = 20
@@ -47,9 +53,19 @@ class ObjectStore:
     """The store as one voter sees it. Methods that ask the store raise StoreFault."""
 
     def __init__(
-        self, access: Callable[[], Access], *, node_id: str, folder: Callable[[], str | None], clock: Clock
+        self,
+        access: Callable[[], Access],
+        *,
+        node_id: str,
+        folder: Callable[[], str | None],
+        clock: Clock,
+        directory: Path,
     ) -> None:
-        """``folder`` returns the cluster's folder, or None before the cluster has formed. Raises BadAccess."""
+        """``folder`` returns the cluster's folder, or None before the cluster has formed. Raises BadAccess.
+
+        ``directory`` is for the indexes alone.
+        """
+        self._directory = directory
         self._access = access
         try:
             self.bucket = Bucket(access())
@@ -63,6 +79,10 @@ class ObjectStore:
         self._probe_now = asyncio.Event()
         self._listing = asyncio.Lock()
         self.probe_fault: str | None = None
+        self._trial_fault: str | None = None
+        self._trial_due_s = -math.inf
+        self.keeps_versions = False
+        """Whether deleting frees no space. Only the leader finds that out."""
         self.is_readable = False
         """Whether the last probe could list the store. A full store can still be read, and deleted from."""
         self.upkeep_faults: dict[str, str] = {}
@@ -99,10 +119,35 @@ class ObjectStore:
     async def relist(self) -> None:
         """List the files of all folders. Call it only on the leader."""
         async with self._listing:
-            folders = await self.folders()
-            self.indexes = {folder: self.indexes.get(folder, Index(folder)) for folder in folders}
             for index in self.indexes.values():
-                await index.list(self.bucket)
+                index.outdate()
+            await self._list(math.inf)
+
+    async def list_stale(self, for_s: float) -> None:
+        """Go on with what is left to list, for about ``for_s``, unless ``relist`` runs. Call it only on the leader."""
+        if not self._listing.locked():
+            async with self._listing:
+                await self._list(for_s)
+
+    async def _list(self, for_s: float) -> None:
+        folders = await self.folders()
+        self.indexes = {
+            one: self.indexes[one] if one in self.indexes else Index(one, self._directory / one) for one in folders
+        }
+        for index in self.indexes.values():
+            if index.is_stale:
+                await index.list(self.bucket, for_s)
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether something is left to list."""
+        is_known = bool(self.indexes) and self.indexes.keys() >= set(self._relatives or ())
+        return not is_known or any(index.is_stale for index in self.indexes.values())
+
+    async def drop_indexes(self) -> None:
+        """Forget what was listed. Another leader may have changed the store."""
+        self.indexes = {}
+        await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 
     @property
     def is_listed(self) -> bool:
@@ -159,6 +204,7 @@ class ObjectStore:
         while True:
             self._probe_now.clear()
             await self.probe()
+            await self.try_when_due()
             await asyncio.sleep(min(REPROBE_S, every_s))
             if self.probe_fault is None and self._relatives is not None:
                 with contextlib.suppress(TimeoutError):
@@ -167,6 +213,22 @@ class ObjectStore:
     def suspect(self) -> None:
         """A request has failed, so probe the store soon."""
         self._probe_now.set()
+        self._trial_due_s = -math.inf
+
+    async def try_when_due(self) -> None:
+        """Try every kind of request. A failure is shown, but stops no upload: that kind may not concern it."""
+        if not self.is_ready:
+            self._trial_fault, self._trial_due_s = None, -math.inf
+        elif self._trial_fault is not None or self.clock.monotonic_s() >= self._trial_due_s:
+            self._trial_due_s = self.clock.monotonic_s() + TRIAL_EVERY_S
+            try:
+                await try_everything(self.bucket, f"{self.folder}/trial-{self._node_id}")
+            except StoreFault as fault:
+                if self._trial_fault != str(fault):
+                    log.warning("%s action=store_fails", fault)
+                self._trial_fault = str(fault)
+            else:
+                self._trial_fault = None
 
     async def probe(self) -> None:
         """Load changed credentials, list the prefix and write an object. Sets ``probe_fault``."""
@@ -218,7 +280,7 @@ class ObjectStore:
         damaged = [
             f"the stored file {sha256} is damaged; upload it again with: ringraft data put" for sha256 in self.damaged
         ]
-        return self.probe_fault or next(iter(reports[-1:] + upkeep + damaged), None)
+        return self.probe_fault or self._trial_fault or next(iter(reports[-1:] + upkeep + damaged), None)
 
     def status(self) -> Store:
         """The store's part of ``/status``. Only the leader knows the totals and the last backup."""
@@ -229,6 +291,7 @@ class ObjectStore:
             "fault": self.fault,
             "files": sum(map(len, indexes)) if self.is_listed else None,
             "size_bytes": sum(index.size_bytes for index in indexes) if self.is_listed else None,
+            "keeps_versions": self.keeps_versions,
             "unmoved": self.unmoved,
             "last_backup": self.last_backup,
         }

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -33,6 +34,8 @@ STEPS_MAX: Final = 4096
 """The most steps that run or whose answer waits to be collected. Senders of further ones are told to wait."""
 ANSWER_KEPT_S: Final = 30.0
 VERIFICATIONS_AT_ONCE: Final = 2
+LATE_DELETION_S: Final = 60.0
+"""A deletion that failed or was given up may still take effect for this long. Uploads of its files wait meanwhile."""
 WAIT: Final[UploadStep] = {"state": "wait", "upload": None, "part": 0, "url": None}
 STORED: Final[UploadStep] = {"state": "stored", "upload": None, "part": 0, "url": None}
 
@@ -63,8 +66,8 @@ class Writer:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._steps: dict[Upload | str, asyncio.Task[UploadStep]] = {}
         self._verifications = asyncio.Semaphore(VERIFICATIONS_AT_ONCE)
-        self._deleting: set[str] = set()
-        """The files of the deletion that runs, or that failed and may still take effect."""
+        self._deleting: dict[str, float] = {}
+        """The files of the deletion that runs or has failed, with the time until which it may take effect."""
         self._committed: list[str] = []
         """The temporary keys that are no longer needed."""
 
@@ -107,7 +110,7 @@ class Writer:
             return await self._send(upload.upload, upload.sent)
         lock = self._locks.setdefault(sha256, asyncio.Lock())
         async with lock:
-            if sha256 in self._deleting:
+            if self._store.clock.monotonic_s() < self._deleting.get(sha256, -math.inf):
                 return WAIT
             index = self._store.indexes.get(folder)
             if upload.upload is None and index is not None and index.is_listed and index.get(sha256) is None:
@@ -185,19 +188,25 @@ class Writer:
 
     async def delete(self, index: Index, files: Sequence[tuple[str, Entry]]) -> int:
         """Delete those of the files that were not uploaded again since they were chosen. Returns their number."""
-        files = [(sha256, entry) for sha256, entry in files if sha256 not in self._locks and index.get(sha256) == entry]
-        self._deleting |= {sha256 for sha256, _ in files}
+        files = [one for one in files if one[0] not in self._locks and index.deletable(one[0]) == one[1]]
+        now_s = self._store.clock.monotonic_s()
+        earlier = {sha256: until_s for sha256, until_s in self._deleting.items() if until_s > now_s}
+        self._deleting = earlier | {sha256: math.inf for sha256, _ in files}
         rest: list[str] = []
         for sha256, entry in files:
             index.set(sha256, None)
             self._store.damaged.discard(sha256)
             suffixes = [*range(1, len(presigned.part_sizes(entry.size_bytes))), *[USED] * entry.has_note]
             rest += [file_key(index.folder, sha256, one) for one in (*suffixes, *[CHECKPOINT] * entry.is_checkpoint)]
-        await self._bucket.delete([file_key(index.folder, sha256) for sha256, _ in files])
-        await self._bucket.delete(rest)
-        self._deleting -= {sha256 for sha256, _ in files}
+        try:
+            await self._bucket.delete([file_key(index.folder, sha256) for sha256, _ in files])
+            await self._bucket.delete(rest)
+        except BaseException:
+            for sha256, entry in files:
+                index.doubt(sha256, entry)
+                self._deleting[sha256] = self._store.clock.monotonic_s() + LATE_DELETION_S
+            raise
+        for sha256, _ in files:
+            index.set(sha256, None)  # A listing may have seen the file meanwhile.
+        self._deleting = earlier
         return len(files)
-
-    def end_failed_deletions(self) -> None:
-        """Allow uploads of the files whose deletion failed. Call it once those requests can no longer arrive."""
-        self._deleting.clear()
