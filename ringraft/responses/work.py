@@ -114,6 +114,7 @@ class WorkItem(TypedDict):
     game: NotRequired[ItemGame]
     game_dataset: NotRequired[ItemDataset]
     campaign: NotRequired[str]
+    added_by: NotRequired[str]
     runs_code: NotRequired[bool]
     waiting: NotRequired[str]
     attempts_given_back: NotRequired[int]

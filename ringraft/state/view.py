@@ -107,6 +107,8 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         "artifacts": None if end is None else unpacked(end.artifacts),
         "history": [_attempt(entry) for entry in one.history] if one.history else [],
     }
+    if spec.added_by:
+        shown["added_by"] = spec.added_by
     if new.work_type == RUN_TYPE and needs_code(new.requirements):
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:

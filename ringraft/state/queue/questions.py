@@ -45,6 +45,10 @@ class Sequel(Protocol):
     def then(self) -> NewItem | None:
         """The item to add in place of the command's ``then``."""
 
+    @property
+    def is_planned(self) -> bool:
+        """Whether the follow-ups are the next step of a plan that voters compute, and not the worker's choice."""
+
     def decide(self, end: End, at: EntryContext) -> SequelChanges | Rejected:
         """The changes to install with the completion, or the reason to reject it."""
 

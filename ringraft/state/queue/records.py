@@ -142,6 +142,8 @@ class ItemSpec:
     trace: Annotated[str, Since(5)] = ""
     """Trace context of the request that added it, as ``TRACE-SPAN-FLAGS``."""
     retries: Annotated[Retries | None, Since(7)] = None
+    added_by: Annotated[str, Since(8)] = ""
+    """For a follow-up that a worker chose: its lower-case node id. Empty for the steps and gates of the cluster."""
     id: str = field(init=False)
     shape: ShapeKey = field(init=False)
     dependencies: tuple[str, ...] = field(init=False)

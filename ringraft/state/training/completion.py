@@ -31,6 +31,8 @@ COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMP
 TRAINING_TYPES = frozenset({GAMES, TRAINING, PLAN_TYPE})
 """The work types whose results can add games, add a model or promote one."""
 
+VOTERS_PLANNERS = ("gauntlet", "loop", "tournament")
+
 
 class Completion:
     """The ``Sequel`` of one completion."""
@@ -39,6 +41,7 @@ class Completion:
         self._tables, self._item, self._op = tables, item, op
         self._model = model = model_of(tables, item, op.result, op.artifacts)
         self.then: NewItem | None = None
+        self.is_planned = is_voters_step(item.spec.new)
         if model is not None and (op.then is None or _has_own_judge(tables, item, op.then)):
             self.then = _evaluation_plan(tables, item, model)
 
@@ -64,6 +67,11 @@ class Completion:
         kind = COMPLETION_EVENTS.get(item.spec.new.work_type)
         events = () if kind is None else ((kind, lease_event_data(item.spec, item.grant)),)
         return SequelChanges(records, events, () if promotion is None else promotion.events)
+
+
+def is_voters_step(new: NewItem) -> bool:
+    """Whether the item is a step of a planner that the leader runs for a worker that has only a token."""
+    return new.work_type == PLAN_TYPE and unpacked_map(new.config).get("planner") in VOTERS_PLANNERS
 
 
 def _has_own_judge(tables: TrainingTables, training: Item, then: NewItem) -> bool:

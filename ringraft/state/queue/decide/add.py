@@ -77,7 +77,8 @@ class NewItems:
     """The items that one command adds. All are validated first, so an error in one rejects them all.
 
     ``finishing`` is the item that the same command completes. It counts as COMPLETED and its unique key as free. The
-    new items inherit its submitter and trace.
+    new items inherit its submitter and trace. ``added_by`` has the worker that chose the requested items, and the one
+    that chose ``then``.
     """
 
     def __init__(
@@ -88,7 +89,9 @@ class NewItems:
         finishing: Item | None = None,
         submitter: str = "",
         trace: str = "",
+        added_by: tuple[str, str] = ("", ""),
     ) -> None:
+        self._added_by = added_by
         self._tables = tables
         self._at = at
         self._id_prefix = f"w{at.index:x}-"
@@ -138,7 +141,7 @@ class NewItems:
             if existing is not None:
                 self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
-            item = self._create(tables.bound(new))
+            item = self._create(tables.bound(new), self._added_by[number == len(requested)])
             fresh.append((item, number))
             needs_others = needs_others or new.strict or bool(new.depends_on)
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
@@ -168,13 +171,13 @@ class NewItems:
             return None
         return self._find(name)
 
-    def _create(self, new: NewItem) -> Item:
+    def _create(self, new: NewItem, added_by: str) -> Item:
         at = self._at
         position = at.added + len(self.items)
         assert position < SEQS_PER_ENTRY
         work_id = new.work_id if new.work_id is not None else self._generate_id(position)
         seq = at.index * SEQS_PER_ENTRY + position
-        spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, None, self._submitter, self._trace)
+        spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, None, self._submitter, self._trace, None, added_by)
         item = Item(spec, PENDING)
         self.items[spec.id] = item
         if new.unique_key is not None:

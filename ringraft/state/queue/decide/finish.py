@@ -24,11 +24,12 @@ from ringraft.state.queue.decide.item import (
 from ringraft.state.queue.decide.preempt import PREEMPTED
 from ringraft.state.queue.decide.quarantine import after_failure, after_success
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
-from ringraft.state.queue.questions import SequelChanges
-from ringraft.state.queue.records import End, Item
+from ringraft.state.queue.questions import Sequel, SequelChanges
+from ringraft.state.queue.records import End, Grant, Item
 from ringraft.state.queue.scheduling.gang import member_with
 from ringraft.state.queue.tables import QueueTables
 
+ADDED_BY_SINCE = 8
 _NO_CHANGES = SequelChanges({}, (), ())
 
 
@@ -53,7 +54,7 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
         op = replace(op, then=sequel.then)
     planned: NewItems | None = None
     if op.spawn or op.then is not None:
-        planned = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
+        planned = NewItems(tables, at, item.spec.work_id, item, added_by=_authors(tables, grant, sequel))
         fault = plan_follow_ups(tables, op, planned, faults)
         if fault is not None:
             return fault
@@ -87,6 +88,14 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
         return Decision(_completed(end), items, events, records=records)
     items |= planned.items
     return Decision(_completed(end), items, events + planned.events, added=len(planned.items), records=records)
+
+
+def _authors(tables: QueueTables, grant: Grant, sequel: Sequel | None) -> tuple[str, str]:
+    """The worker that chose a completion's ``spawn``, and its ``then``. Each is empty if the cluster chose."""
+    if tables.version < ADDED_BY_SINCE or (sequel is not None and sequel.is_planned):
+        return "", ""
+    name = grant.node_id.lower()
+    return name, name if sequel is None or sequel.then is None else ""
 
 
 def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
