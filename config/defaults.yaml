@@ -156,6 +156,12 @@ http:
   connections_per_address_max: 6000 # open connections from one address
   connections_reserve: 128 # extra connections reserved for voters, heartbeats and health checks
 
+quota:                     # for each worker whose token is not trusted; each voter counts for itself, so set it on every voter
+  follow_ups_per_hour: 100000 # items that its results add; the steps and gates of loops do not count
+  upload_bytes_per_hour: 1099511627776 # 1 TiB; to a voter or to the object store
+  upload_files_per_hour: 500000 # files in those uploads
+  rows_per_game: 10000     # the most rows that a self-play result counts for each game that its item asked for
+
 worker:
   slots: null              # items run at once; null: the CPUs of this machine or container, less one when it has more than two
   lease_s: 30              # lease duration that a worker requests; renewed after a third of it

@@ -23,6 +23,7 @@ from ringraft.api.cluster import (
     nodes,
     pools,
     problems,
+    quotas,
     raft,
     relay,
     release,
@@ -37,6 +38,8 @@ from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.middleware import Middleware, WebHandler, add_headers
 from ringraft.api.server.relay import RELAY, Relay
+from ringraft.api.server.review.reports import REVIEW, Review
+from ringraft.api.server.review.steps import Steps
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
@@ -88,6 +91,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *locks.routes(submission.limits),
         *nodes.routes(),
         *distrust.routes(),
+        *quotas.routes(),
         *joining.routes(),
         *gossip.routes(),
         *plans.routes(),
@@ -150,7 +154,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[ROUTES] = table
     app[SERVICE] = service
     app[RELAY] = Relay(service, table)
-    app[DISPATCHER] = Dispatcher(service)
+    app[REVIEW] = Review(service, Steps(service, app, table))
+    app[DISPATCHER] = Dispatcher(service, app[REVIEW])
     app[ELO_SYNC] = EloSync(service)
     app[FILE_CHECK] = FileCheck(service)
     app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
@@ -196,6 +201,7 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("problems", LOOK_S, service.problems.look)
     loops.every("idle_gpus", LOOK_S, service.problems.polled(lambda: problems.of_gpus(service)))
     loops.every("voter_health", LOOK_S, service.problems.polled(lambda: problems.of_voters(service)))
+    loops.every("quotas", LOOK_S, service.problems.polled(lambda: quotas.of_quotas(service)))
     loops.every("verdicts", RATINGS_EVERY_S, problems.verdict_check(service))
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)

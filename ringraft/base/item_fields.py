@@ -27,6 +27,8 @@ WORK_TYPE_ALIASES: Mapping[str, str] = {"gauntlet": "evaluation", "validation": 
 
 GPUS_MAX = 64
 LABELS_MAX = 64
+TRUST_LABEL, TRUSTED = "ringraft", "trusted"
+"""The label that a worker with a token has exactly if that token is trusted."""
 AMOUNT_MAX = 1e9
 """Upper bound for CPUs, gigabytes and similar amounts. It only rejects absurd values."""
 

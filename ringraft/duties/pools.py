@@ -385,7 +385,7 @@ class Pools(Duty):
         intent = RentMachine(
             record.name, node_id, (record.revision, record.requested), micros(offer.price_per_hour), token_id,
             digest_of(credential), offer.id, offer.host, rental.capabilities, rental.purpose, account,
-            pool_of(record.order).setup,
+            pool_of(record.order).setup, is_trusted=pool_of(record.order).is_trusted,
         )  # fmt: skip
         begun_ms, not_sent = self._clock.monotonic_ms(), MoveMachine(node_id, REFUSED)
         try:

@@ -13,6 +13,7 @@ import msgpack
 
 from ringraft.base import schema
 from ringraft.base.as_typed import coerce
+from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
 from ringraft.base.schema import Fault, Field, escape, shown
 from ringraft.pools.providers.spec import FIELDS, PAID, PROVIDERS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
@@ -71,6 +72,11 @@ class Pool:
     """The worker's settings as they were written, and the label ``pool``."""
     setup: str
     """A hash of the fields that a machine keeps for its life. Limits and the choice of offers are not among them."""
+
+    @property
+    def is_trusted(self) -> bool:
+        """Only an admin writes a pool.yaml, so the label in it makes the tokens of the pool's machines trusted."""
+        return bool(self.worker["capabilities"]["labels"].get(TRUST_LABEL) == TRUSTED)
 
     def setting(self, name: str) -> Any:
         """One of the worker's settings in its own type; None if the pool does not set it."""

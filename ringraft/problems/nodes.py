@@ -9,6 +9,7 @@ from ringraft.base.topics import page_of
 from ringraft.membership.base import MemberState, health_faults
 from ringraft.membership.machines import Machine
 from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice, Problem, counted, listed
+from ringraft.responses.cluster import QuotaRefusal
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.pools.machines import is_given_back
 from ringraft.state.queue.scheduling.suspension import explanation
@@ -82,6 +83,19 @@ def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Itera
         notice = Notice("out_of_service", f"Worker {node_id} is out of service", (f"out_of_service:{name}",))
         page, since_ms = page_of("machines", node=node_id), min(one.since_wall_ms for one in records)
         yield Problem("worker_out_of_service", node_id, severity, cause, fix, page, since_ms, notice)
+
+
+def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:
+    """One for each worker that a voter has lately refused."""
+    limits: dict[str, set[str]] = {}
+    for one in refusals:
+        limits.setdefault(one["node_id"], set()).add(f"{one['setting']} ({one['limit']})")
+    for node_id, exceeded in sorted(limits.items()):
+        cause = f"{node_id} is over {' and '.join(sorted(exceeded))}, so voters refuse what it sends beyond that"
+        fix = f"raise the setting on the voters if the work needs it, or run ringraft node distrust {node_id}"
+        notice = Notice("out_of_service", f"Worker {node_id} is over its quota")
+        page = page_of("machines", node=node_id)
+        yield Problem("worker_over_quota", node_id, WARNING, cause, fix, page, notice=notice)
 
 
 def drained_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:

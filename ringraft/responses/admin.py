@@ -61,6 +61,7 @@ class Token(TokenFacts):
     by: str
     uses: NotRequired[int | None]
     used: NotRequired[int]
+    trusted: NotRequired[bool]
 
 
 class JoinFacts(TypedDict):

@@ -216,6 +216,12 @@ class Enrolled(TypedDict):
     authorities: list[str]
 
 
+class QuotaRefusal(TypedDict):
+    node_id: str
+    setting: str
+    limit: int
+
+
 class JoinRefusal(TypedDict):
     token_id: str
     """Empty for wrong tokens."""

@@ -388,6 +388,16 @@ class HttpSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class QuotaSettings:
+    """Limits on each worker whose token is not trusted."""
+
+    follow_ups_per_hour: Annotated[int, Range(0, 1 << 40)]
+    upload_bytes_per_hour: Annotated[int, Range(0, 1 << 50)]
+    upload_files_per_hour: Annotated[int, Range(0, 1 << 40)]
+    rows_per_game: Annotated[int, Range(1, 1 << 40)]
+
+
+@dataclass(frozen=True, slots=True)
 class WorkerSettings:
     """A worker's executors, limits and health checks."""
 
@@ -463,6 +473,7 @@ class Settings:
     lease: LeaseSettings
     stream: StreamSettings
     http: HttpSettings
+    quota: QuotaSettings
     worker: WorkerSettings
     events: EventSettings
     notify: NotifySettings

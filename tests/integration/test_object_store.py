@@ -220,6 +220,20 @@ def test_a_workers_token_cannot_replace_a_stored_file(stored):
     assert stored.fetch(stored.put("right.bin", other)).read_bytes() == other
 
 
+def test_a_worker_gets_no_url_beyond_its_quota(tmp_path, endpoint):
+    with closing(Stored(tmp_path, endpoint, "--set", "quota.upload_bytes_per_hour=1000", voters=1)) as cluster:
+        as_worker = {"Authorization": f"Bearer {cluster.start().token('w1')}"}
+
+        def step(data, **options):
+            body = {"sha256": hashed(data), "size_bytes": len(data), "md5s": [hashlib.md5(data).hexdigest()]}
+            return cluster.post("n1", "/data/store/upload", body, **options)
+
+        eventually(lambda: step(b"a" * 900, headers=as_worker).body.get("state") == "send")
+        refused = step(b"b" * 900, headers=as_worker).refused(429, "rate_limited")
+        assert "quota.upload_bytes_per_hour" in refused["detail"]
+        assert step(b"b" * 900).ok()["state"] == "send"
+
+
 def test_a_damaged_object_is_refused_shown_and_replaced_by_the_next_upload(stored):
     data = noise()
     sha256 = stored.put("net.bin", data)

@@ -40,6 +40,8 @@ CREATE = Object(
         "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, "
                                   "optional for `join`, and not allowed otherwise."),
         "uses": Field(Integer(1, USES_MAX), "The most workers that a join token enrols."),
+        "trusted": Field(Boolean(), "For the roles `worker` and `join`: the machines are no stranger's. Their workers "
+                                    "get the label `ringraft=trusted`, and have no quota."),
         "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
                       "The token's purpose. Tokens with the same role and name are one principal, so a new one can "
                       "replace an old one."),
@@ -54,7 +56,7 @@ _BY_ROLE: tuple[Body, ...] = (
     {"required": ["node_id"], "properties": {"role": {"const": "worker"}, "uses": False}},
     {"required": [], "properties": {"role": {"const": JOIN}}},
     {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one not in ("worker", JOIN)]},
-                                    "node_id": False, "uses": False}},
+                                    "node_id": False, "uses": False, "trusted": False}},
 )  # fmt: skip
 _BY_ORIGIN: tuple[Body, ...] = (
     {"required": [], "properties": {"token_id": False, "sha256": False}},
@@ -88,6 +90,7 @@ def _create(body: Body, principal: Principal) -> Op:
         ttl_ms=None if ttl_s is None else max(1, round(ttl_s * 1000)),
         by=principal.name,
         uses=body.get("uses"),
+        is_trusted=bool(body.get("trusted")),
     )
 
 
@@ -174,6 +177,8 @@ def _view(call: Call, one: TokenRecord) -> Token:
         "is_expired": one.is_expired(call.service.wall_ms()),
         "by": one.by,
     }
+    if one.is_trusted:
+        shown["trusted"] = True
     return {**shown, "uses": one.uses_max, "used": one.used} if one.role == JOIN else shown
 
 

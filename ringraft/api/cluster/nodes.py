@@ -8,6 +8,7 @@ from ringraft.api.server.bodies import REGISTRATION
 from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Route
+from ringraft.api.server.trust import vouched
 from ringraft.api.server.verbs import Body, Verb, capabilities, games_offer
 from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
@@ -87,13 +88,14 @@ async def register(call: Call) -> Registered:
     """Register a node, or a new incarnation of one, in the log."""
     body = call.body
     call.principal.check_node(body["node_id"])
+    _check_roles(call)
     types = body.get("work_types")
     op = RegisterNode(
         node_id=body["node_id"],
         incarnation=body["incarnation"],
         roles=tuple(dict.fromkeys(body["roles"])),
         work_types=None if types is None else tuple(dict.fromkeys(WORK_TYPE_ALIASES.get(t, t) for t in types)),
-        capabilities=capabilities(body.get("capabilities") or {}),
+        capabilities=capabilities(vouched(call.service.tables(), call.principal, body.get("capabilities") or {})),
         addresses=tuple(body.get("addresses") or ()),
         version=body.get("version") or "",
         games=games_offer(
@@ -106,6 +108,12 @@ async def register(call: Call) -> Registered:
     return {**registered, "hop_key": _hop_key(call)} if call.principal.role is Role.WORKER else registered
 
 
+def _check_roles(call: Call) -> None:
+    """Nodes send their credentials to voters, so a worker must not be able to pose as one."""
+    if call.principal.role is Role.WORKER and "voter" in call.body["roles"]:
+        raise Problem("forbidden", f"{call.principal.name} is a worker's credential and cannot be used by a voter")
+
+
 def _hop_key(call: Call) -> str:
     """The key with which a worker that has a token verifies the voters' signatures."""
     return call.service.signer.node_key(call.body["node_id"]).hex()
@@ -114,9 +122,7 @@ def _hop_key(call: Call) -> str:
 async def heartbeat(call: Call) -> Heartbeat:
     """Record a node's heartbeat and return the member list."""
     call.principal.check_node(call.body["node_id"])
-    if call.principal.role is Role.WORKER and "voter" in call.body["roles"]:
-        # Nodes send their credentials to voters, so a worker must not be able to pose as one.
-        raise Problem("forbidden", f"{call.principal.name} is a worker's credential and cannot be used by a voter")
+    _check_roles(call)
     try:
         answer: Heartbeat = call.node.membership.heartbeat(call.body)
     except BadHeartbeat as error:

@@ -16,6 +16,7 @@ from ringraft.api.server.leader import commit_verb
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.trust import is_stranger
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
@@ -137,13 +138,18 @@ async def _proxy(call: Call, sha256: str, source: Read) -> web.StreamResponse:
     return response
 
 
+def _allowed(call: Call, name: FileName | None) -> FileName | None:
+    """Programs choose a file's format by its name, so a stranger may not change the name of a stored file."""
+    return FileName(name.text) if name is not None and is_stranger(call.service.tables(), call.principal) else name
+
+
 async def replicate(call: Call) -> Replicated:
     """Copy a local file to other nodes, as is done for an artifact before its item completes."""
     sha256, node = call.body["sha256"], call.node
     if not await node.files.use(sha256):
         raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
     needs_other = not call.service.has_log or len(voter_ids(call.service.status())) > 1
-    name = FileName.of(call.body.get("name") or "", renames=True)
+    name = _allowed(call, FileName.of(call.body.get("name") or "", renames=True))
     try:
         async with asyncio.timeout(REPLICATE_S):
             others = await node.transfers.replicate(sha256, name, needs_other=needs_other)
@@ -169,10 +175,13 @@ async def write(call: Call) -> Uploaded:
             message = f"Content-Range {content_range[:80]!r} does not match the body of {len(body)} bytes"
             raise Problem("conflict", f"{message}; the format is bytes FIRST-LAST/SIZE")
         first, size = int(found[1]), int(found[3])
+    if is_stranger(call.service.tables(), call.principal):
+        node_id = call.principal.node_id or ""
+        call.service.quotas.check_file(node_id, size - first)
+        call.service.quotas.use_piece(node_id, len(body), is_first=first == 0)
     try:
-        taken = await call.node.files.append(
-            sha256, first, size, body, FileName.parse(call.request.headers.get(HEADER))
-        )
+        name = _allowed(call, FileName.parse(call.request.headers.get(HEADER)))
+        taken = await call.node.files.append(sha256, first, size, body, name)
     except Gap as fault:
         raise Problem("conflict", str(fault), members={"offset": fault.offset}) from None
     except HashMismatch as fault:
@@ -209,7 +218,7 @@ def _file_routes() -> list[Route]:
                   "`offset` to resume from. The file is stored once it is complete and matches the hash. "
                   "`Content-Disposition` sets the original name if the file has none yet.",
               answers=[Answer(200, "The upload's progress.", Uploaded)],
-              problems=("conflict", "disk_full", "too_large"), path_fields={"sha256": SHA256}),
+              problems=("conflict", "disk_full", "too_large", "rate_limited"), path_fields={"sha256": SHA256}),
         Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Copy a file to other nodes", "data", is_local=True,
               doc=f"Send this to a node that has the file. It responds within {REPLICATE_S:g} s; repeat until "

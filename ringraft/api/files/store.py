@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringraft.api.files.routes import EXAMPLE, SHA256
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.trust import is_stranger
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import NAME_BYTES_MAX, FileName
@@ -95,6 +96,11 @@ async def upload(call: Call) -> StoreUpload:
         if store.probe_fault is None:
             store.report(sender or "a client", str(fault))
         raise Problem("store_unavailable", str(fault)) from None
+    if step["state"] == "send" and is_stranger(call.service.tables(), call.principal):
+        # Only the URL lets the worker send, so a file that is stored already costs no quota.
+        node_id, sizes = call.principal.node_id or "", presigned.part_sizes(size)[step["part"] :]
+        call.service.quotas.check_file(node_id, sum(sizes))
+        call.service.quotas.use_piece(node_id, sizes[0], is_first=True)
     if step["state"] == "stored":
         store.report(sender or "a client", None)
     return {"store": store.url, **step}
@@ -127,7 +133,8 @@ def routes() -> list[Route]:
                   "with `upload` and `sent` = `part` + 1.",
               body=UPLOAD, body_example={"sha256": EXAMPLE, "size_bytes": 4, "md5s": [md5]},
               answers=[Answer(200, "The next step.", StoreUpload)],
-              problems=("not_found", "conflict", "too_large", "store_unavailable"), consistency=Consistency.LEADER),
+              problems=("not_found", "conflict", "too_large", "rate_limited", "store_unavailable"),
+              consistency=Consistency.LEADER),
         Route("POST", "/data/store/verify", verify, readers, "Report a stored file that seems damaged", "data",
               doc="The leader reads the file. If it is damaged, the status says so, and the next upload replaces it.",
               body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE},

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import SHA256
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.trust import trust_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
@@ -57,7 +58,22 @@ def leader_replicator(call: Call) -> FileReplicator:
 async def announce(call: Call) -> Announced:
     """Record which files a node has, and return the files that it should fetch and remove."""
     call.principal.check_node(call.body["node_id"])
-    return await leader_replicator(call).take(call.body)
+    answer = await leader_replicator(call).take(call.body)
+    if call.body["node_id"].lower() in call.node.replica.machine.tables.voters:
+        answer["fetch"] = [one for one in answer["fetch"] if _is_in_quota(call, one["from"], one["size_bytes"])]
+    return answer
+
+
+def _is_in_quota(call: Call, source: str, size_bytes: int) -> bool:
+    """A file that a voter fetches from a stranger counts as that worker's upload."""
+    if trust_of(call.node.replica.machine.tables, source) is not False:
+        return True
+    try:
+        call.service.quotas.check_file(source, size_bytes)
+    except Problem:
+        return False
+    call.service.quotas.use_piece(source, size_bytes, is_first=True)
+    return True
 
 
 async def where(call: Call) -> Whereabouts:

@@ -13,6 +13,7 @@ from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
 from ringraft.api.server.retries import Retry, after_read, after_write, leaves_unknown, unanswered
+from ringraft.api.server.review.reports import REVIEW
 from ringraft.api.server.route import AnsweredElsewhere, Call, Consistency, Reply
 from ringraft.api.server.service import generate_key
 from ringraft.api.server.verbs import Body, Verb
@@ -184,6 +185,8 @@ async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalEr
             wait_left_s = min(call.wait_s, call.left_s())
             deadline_s = max(0.01, call.left_s() - wait_left_s)
             outcome = await call.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)
+        elif (review := call.request.app[REVIEW]).concerns(call.principal, command.op):
+            outcome = await review.submit(call.principal, command, call.left_s())
         else:
             outcome = await unarchive.submit(call.node, command, call.left_s())
     except (ProposalError, WaitersFull) as error:

@@ -14,6 +14,7 @@ from ringraft.api.server.fair_queue import FairQueue
 from ringraft.api.server.introspect import Introspector
 from ringraft.api.server.leader_wait import LeaderWait
 from ringraft.api.server.partition import reached_voters, voter_ids
+from ringraft.api.server.quota import Quotas
 from ringraft.api.server.rate_limit import RateLimiter
 from ringraft.api.server.read_your_writes import AcknowledgedIndex
 from ringraft.api.server.verbs import Submission
@@ -48,6 +49,7 @@ class Service:
         self.acknowledged = AcknowledgedIndex(node)
         self.rate_limiter = RateLimiter(settings.http.requests_per_s)
         self.refused_enrolments = RateLimiter(REFUSED_ENROLMENTS_PER_S)
+        self.quotas = Quotas(settings.quota, node.clock)
         self.fair_queue = FairQueue()
         approved_dir = settings.auth.approved_bundles_dir if self.credentials.is_open else None
         self.submission = Submission(self.limits(), self.tables, approved_dir)

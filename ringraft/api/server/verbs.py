@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from ringraft.api.server import game_catalog, item_warnings, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.rfc3339 import wall_ms
+from ringraft.api.server.trust import registered_with_trust, vouched
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
@@ -160,6 +161,9 @@ class Submission:
         types = find("work_types")
         lease_s = find("lease_s")
         offered, games = find("capabilities"), find("games")
+        if principal.role is Role.WORKER:
+            offered = registered_with_trust(self.tables(), body["node_id"]) if offered is None else offered
+            offered = None if offered is None else vouched(self.tables(), principal, offered)
         return Claim(
             node_id=body["node_id"],
             work_types=None if types is None else tuple(dict.fromkeys(WORK_TYPE_ALIASES.get(t, t) for t in types)),

@@ -25,6 +25,7 @@ from ringraft.api.server.fair_queue import Ticket
 from ringraft.api.server.forward import CONNECT_S_MAX
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
 from ringraft.api.server.retries import after_write, is_for_next_leader, leaves_unknown, unanswered
+from ringraft.api.server.review.reports import Review
 from ringraft.api.server.service import Service, generate_key
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.node_signature import SIGNATURE_HEADER
@@ -88,7 +89,7 @@ class StreamCall:
     is_unknown: bool = False
     """The call was forwarded on a connection that broke, so it may have been applied."""
     waiting: asyncio.Task[Outcome] | None = None
-    """The long poll of a claim that found no item, or the submission of a call that needs archived items."""
+    """The long poll of a claim that found no item, or the submission of a call that needs a review or the archive."""
     is_forgotten: bool = False
     """The client has disconnected."""
     span: trace.Span = trace.NO_SPAN
@@ -124,8 +125,9 @@ def problem_answer(service: Service, problem: Problem) -> tuple[int, errors.Prob
 class Dispatcher:
     """Proposes a node's ``/work/stream`` calls to Raft if the node leads, or else forwards them to the leader."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Service, review: Review) -> None:
         self._service = service
+        self._review = review
         self._calls: dict[int, StreamCall] = {}
         self._unsent: dict[int, None] = {}
         self._forgotten: list[int] = []
@@ -143,6 +145,11 @@ class Dispatcher:
         """Propose the call if this node leads, else forward it to the leader."""
         if type(call.command.op) is Retry:
             self._dispatch_with_archived(call)
+            return
+        if self._review.concerns(call.principal, call.command.op):
+            left_s = call.end_s - asyncio.get_running_loop().time()
+            call.waiting = asyncio.create_task(self._review.submit(call.principal, call.command, left_s), name="review")
+            call.waiting.add_done_callback(partial(self._on_outcome, call))
             return
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()

@@ -55,6 +55,7 @@ class Ttl(click.ParamType[float]):
 @click.option("--ttl", "ttl_s", type=Ttl(), help="Lifetime, such as 12h, or never. Default: 7d for join, else never.")
 @click.option("--expires-days", type=click.FloatRange(0, min_open=True), metavar="DAYS", help="The lifetime in days.")
 @click.option("--uses", type=click.IntRange(1), metavar="N", help="For role join: enrol at most N workers.")
+@click.option("--trusted", is_flag=True, help="For roles worker and join: the machines are yours, not a stranger's.")
 @click.option(
     "--out", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to this file, with mode 0600."
 )
@@ -78,6 +79,7 @@ async def create(
       ringraft token create join --command --set worker.allow_code=true
       ringraft token create submitter --name alice --expires-days 90
       ringraft token create worker --node-id gpu-1 --out gpu-1.token
+      ringraft token create worker --node-id trainer --trusted
     """
     from ringraft.base.join_token import JoinToken
     from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, id_of, make_token
@@ -114,13 +116,16 @@ async def create(
 
 
 def _request(
-    role: str, node_id: str | None, name: str | None, ttl_s: float | None, expires_days: float | None, uses: int | None
-) -> dict[str, Any]:
+    role: str, node_id: str | None, name: str | None, ttl_s: float | None, expires_days: float | None, uses: int | None,
+    trusted: bool,
+) -> dict[str, Any]:  # fmt: skip
     """The body of ``POST /admin/tokens`` for these options. Raises UsageError."""
     if role != "join" and (role == "worker") != (node_id is not None):
         raise click.UsageError("--node-id is required for role worker, and allowed only for it and for role join")
     if uses is not None and role != "join":
         raise click.UsageError("--uses is only for role join")
+    if trusted and role not in ("worker", "join"):
+        raise click.UsageError("--trusted is only for the roles worker and join")
     if expires_days is not None:
         if ttl_s is not None:
             raise click.UsageError("--ttl and --expires-days both set the lifetime; keep one")
@@ -128,6 +133,7 @@ def _request(
     elif ttl_s is None and role == "join":
         ttl_s = JOIN_TTL_S
     body = {"role": role, "node_id": node_id, "name": name, "uses": uses, "expires_in_s": ttl_s}
+    body |= {"trusted": True} if trusted else {}
     return {field: value for field, value in body.items() if value not in (None, math.inf)}
 
 
@@ -185,7 +191,8 @@ def _uses(row: Answer) -> str | None:
 
 Commands(Admin, token).read(
     "list", listed(Admin.tokens), "List the tokens by id; their secrets are not stored.",
-    Rows("items", {"TOKEN ID": "token_id", "ROLE": "role", "NODE": "node_id", "NAME": "name",
+    Rows("items", {"TOKEN ID": "token_id", "ROLE": lambda row: row["role"] + ", trusted" * row.get("trusted", False),
+                   "NODE": "node_id", "NAME": "name",
                    "?CREATED": lambda row: ago(row["created_at"]), "?BY": "by",
                    "EXPIRES": lambda row: "expired" if row["is_expired"] else row["expires_at"] or "never",
                    "USED": _uses}, "no tokens"),

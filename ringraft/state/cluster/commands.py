@@ -61,6 +61,7 @@ class CreateToken(Op):
     by: str = ""
     uses: Annotated[int | None, Since(7)] = None
     """How many workers a join token may enrol; None for any number."""
+    is_trusted: Annotated[bool, Since(8)] = False
 
 
 @command("revoke_token", is_keyed=True)

@@ -67,6 +67,8 @@ class TokenRecord(Stored):
     """The join token that this worker enrolled with; empty if an administrator made this token."""
     is_revoked: Annotated[bool, Since(7)] = False
     """Only join tokens and enrolled workers' tokens stay after their revocation."""
+    is_trusted: Annotated[bool, Since(8)] = False
+    """The worker, or each worker that this join token enrols, is no stranger's."""
 
     @property
     def is_used_up(self) -> bool:

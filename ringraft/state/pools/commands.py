@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.state.model import Op, command
+from typing import Annotated
+
+from ringraft.state.model import Op, Since, command
 from ringraft.state.pools.records import PoolOrder, Setback
 
 
@@ -45,6 +47,8 @@ class RentMachine(Op):
     purpose: bytes = b""
     account: tuple[str, ...] = ()
     setup: str = ""
+    is_trusted: Annotated[bool, Since(8, is_hint=True)] = False
+    """Whether the machine gets a trusted token."""
 
 
 @command("note_machine", since=7)

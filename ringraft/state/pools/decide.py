@@ -139,7 +139,7 @@ def rent(tables: PoolTables, op: ops.RentMachine, at: EntryContext) -> Decision 
         return Rejected("not_found", f"there is no pool {op.pool}")
     if (why := _refusal(tables, pool, op, at)) is not None:
         return Rejected("conflict", f"pool {op.pool} rents no machine: {why}")
-    join = CreateToken(op.token_id, op.sha256, JOIN, op.node_id, by=f"pool:{op.pool}", uses=1)
+    join = CreateToken(op.token_id, op.sha256, JOIN, op.node_id, by=f"pool:{op.pool}", uses=1, is_trusted=op.is_trusted)
     if isinstance(token := credential.create(tables, join, at), Rejected):
         return token
     machine = MachineRecord(

@@ -29,21 +29,27 @@ PLANNERS: Final[Mapping[str, Planner]] = {
 
 def run(task: Task) -> Outcome:
     """The executor of ``plan``: runs the named planner on the results of the item's dependencies."""
-    name = task.config.get("planner")
+    return _packed(task, outcome_of(task.work_id, _unpacked(task), task.dependencies(), task.best()))
+
+
+def outcome_of(
+    work_id: str, config: Mapping[str, Any], dependencies: Mapping[str, Mapping[str, Any]], best: str | None
+) -> Outcome:
+    """One step of a plan, on a worker or on the leader. Raises ArgumentError."""
+    name = config.get("planner")
     planner = PLANNERS.get(name) if isinstance(name, str) else None
     if planner is None:
         raise ArgumentError(f"/config/planner: {name!r} is not one of {', '.join(sorted(PLANNERS))}")
-    done = {work_id: FinishedItem.of(item) for work_id, item in task.dependencies().items()}
-    config = {**_unpacked(task), "promoted": task.best()}
+    done = {each: FinishedItem.of(item) for each, item in dependencies.items()}
     try:
-        step = planner(task.work_id, config, done)
+        step = planner(work_id, {**config, "promoted": best}, done)
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as fault:
         # A planner is a pure function, so a retry would fail in the same way.
         traceback.print_exc()
         raise ArgumentError(f"the {name} planner cannot continue with its config and results: {fault!r}") from fault
     if len(step.spawn) > STEPS_MAX:
         raise ArgumentError(f"the planner's next step adds {len(step.spawn)} items at once, the limit is {STEPS_MAX}")
-    return _packed(task, Outcome(step.result, spawn=step.spawn, then=step.then))
+    return Outcome(step.result, spawn=step.spawn, then=step.then)
 
 
 def _unpacked(task: Task) -> Mapping[str, Any]:

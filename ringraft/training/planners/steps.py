@@ -2,7 +2,8 @@
 
 An item of type ``plan`` waits for other items. When they have finished, a worker calls the planner with their results,
 and one log entry completes that item and adds the next ones. So a step happens completely or not at all, and
-any worker can compute the next. A planner reads no clock, file or random source.
+any worker can compute the next. A planner reads no clock, file or random source. The leader computes a stranger's step
+again, and stores its own (``api/server/review``).
 """
 
 from __future__ import annotations

@@ -92,3 +92,12 @@ def test_neither_a_known_machine_nor_anothers_is_taken_for_a_stray():
     assert label == label_prefix(queue.machine.tables) + "p-1"
     assert code(queue.do(ops.AdoptMachine("p", "stray-1", label, "77"))) == "conflict"
     assert code(queue.do(ops.AdoptMachine("p", "stray-1", "rr-0000000000-p-1", "78"))) == "conflict"
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_a_machines_worker_is_as_trusted_as_its_pool(is_trusted):
+    queue = pool()
+    record = queue.machine.tables.pools["p"]
+    queue.done(ops.RentMachine("p", "p-1", (record.revision, 0), PRICE, "t1", bytes(32), is_trusted=is_trusted))
+    token_id = queue.done(ops.Enrol(join_id="t1", join_sha256=bytes(32), node_id="p-1", sha256=b"w" * 32))["token_id"]
+    assert queue.machine.tables.tokens[token_id].is_trusted == is_trusted

@@ -41,8 +41,9 @@ def create(tables: ClusterTables, op: ops.CreateToken, at: EntryContext) -> Deci
         return Decision(_created(known), key_lifetime=key_lifetime(tables, at))
     expires_wall_ms = None if op.ttl_ms is None else at.wall_ms + op.ttl_ms
     record = TokenRecord(
-        op.token_id, op.sha256, op.role, op.node_id, op.name, at.wall_ms, expires_wall_ms, op.by, uses_max=op.uses
-    )
+        op.token_id, op.sha256, op.role, op.node_id, op.name, at.wall_ms, expires_wall_ms, op.by, uses_max=op.uses,
+        is_trusted=op.is_trusted,
+    )  # fmt: skip
     leaving = _room_for_join_token(tables, record, at) if op.role == JOIN else _room_for_api_token(tables, at)
     if isinstance(leaving, Rejected):
         return leaving
@@ -111,6 +112,8 @@ def _fault(op: ops.CreateToken) -> tuple[str, str] | None:
         return "/node_id", "is required for a worker token and not allowed for other roles"
     if op.uses is not None and (op.role != JOIN or op.uses < 1):
         return "/uses", "must be at least 1, and is only for join tokens"
+    if op.is_trusted and op.role not in ("worker", JOIN):
+        return "/trusted", "is only for worker and join tokens"
     if op.ttl_ms is not None and op.ttl_ms <= 0:
         return "/expires_in_s", "must be above 0"
     return None

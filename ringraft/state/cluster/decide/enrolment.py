@@ -64,8 +64,9 @@ def enrol(tables: ClusterTables, op: ops.Enrol, at: EntryContext) -> Decision | 
     records["token", join.token_id] = replace(join, used=join.used + 1)
     by = f"join:{join.token_id}"
     records["token", token_id] = TokenRecord(
-        token_id, op.sha256, "worker", op.node_id, "", at.wall_ms, at.wall_ms + ABSENT_MS, by, join_id=join.token_id
-    )
+        token_id, op.sha256, "worker", op.node_id, "", at.wall_ms, at.wall_ms + ABSENT_MS, by, join_id=join.token_id,
+        is_trusted=join.is_trusted,
+    )  # fmt: skip
     event = ("TOKEN_CREATED", {"token_id": token_id, "role": "worker", "node_id": op.node_id, "by": by})
     return Decision(answer, events=(event,), records=records)
 

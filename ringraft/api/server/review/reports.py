@@ -1,0 +1,174 @@
+"""Reviews completions and failures on the leader, and proposes what is left of them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+from itertools import islice
+from typing import Any, Final
+
+from aiohttp import web
+
+from ringraft.api.server import strictjson, unarchive
+from ringraft.api.server.quota import FOLLOW_UPS
+from ringraft.api.server.review import counts, follow_ups
+from ringraft.api.server.review.steps import Steps
+from ringraft.api.server.service import Service
+from ringraft.api.server.trust import HOW_TO_TRUST, is_stranger
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import Fault
+from ringraft.base.timeslice import yield_to_others
+from ringraft.consensus.base import NotLeader
+from ringraft.consensus.base import Role as RaftRole
+from ringraft.state.commands import Complete, CompleteBatch, Fail
+from ringraft.state.model import Command, Done, Outcome, Rejected
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decide.item import check_token
+from ringraft.state.records import Item
+from ringraft.state.tables import Tables
+from ringraft.state.training.completion import is_voters_step
+from ringraft.state.training.decide.promotion import PLAN_TYPE
+
+log = logging.getLogger(__name__)
+
+FAULTS_SHOWN: Final = 10
+BATCH_STEP: Final = 32
+"""The completions of a batch that are reviewed before other work gets a turn."""
+
+
+class Review:
+    def __init__(self, service: Service, steps: Steps) -> None:
+        self._service, self._steps = service, steps
+
+    @property
+    def _tables(self) -> Tables:
+        tables: Tables = self._service.node.replica.machine.tables
+        return tables
+
+    def concerns(self, principal: Principal, op: object) -> bool:
+        """Whether the command needs ``submit``. The plain reports of a busy queue do not."""
+        if type(op) is CompleteBatch:
+            return any(self.concerns(principal, one) for one in op.items)
+        if type(op) is not Complete and type(op) is not Fail:
+            return False
+        tables = self._tables
+        item = tables.items.get(op.work_id.lower())
+        if principal.role is Role.WORKER:
+            # A token can be guessed, and sent with the claim that creates its item.
+            if item is None or item.grant is None or item.grant.token != op.token:
+                return True
+            if item.spec.new.work_type in (PLAN_TYPE, "tournament") or (type(op) is Complete and (op.spawn or op.then)):
+                return True
+        return item is not None and type(op) is Complete and counts.is_counted(tables, item)
+
+    async def submit(self, principal: Principal, command: Command, deadline_s: float) -> Outcome:
+        """Review a report and propose it. Raises what ``Replica.submit`` raises."""
+        if (status := self._service.status()).role is not RaftRole.LEADER:
+            raise NotLeader(status.leader_id)
+        loop, op = asyncio.get_running_loop(), command.op
+        end_s, stranger = loop.time() + deadline_s, is_stranger(self._tables, principal)
+        reports = op.items if isinstance(op, CompleteBatch) else (op,)
+        if stranger and any(map(self._needs_newest_state, reports)):
+            await self._service.node.replica.read_barrier(deadline_s=max(0.01, deadline_s))
+        reviewed: list[Complete | Fail | Rejected] = []
+        for number, one in enumerate(reports, 1):
+            try:
+                reviewed.append(await self._reviewed(principal, one, stranger=stranger))
+            except Problem as problem:
+                errors = tuple((fault.pointer, fault.message) for fault in problem.faults)
+                reviewed.append(Rejected(problem.code, problem.detail, errors))
+            if number % BATCH_STEP == 0:
+                await yield_to_others()
+        return await self._propose(command, reviewed, max(0.01, end_s - loop.time()))
+
+    def _needs_newest_state(self, op: Complete | Fail) -> bool:
+        """A new leader may not have applied the grant yet, or the last promotion."""
+        item = self._tables.item(op.work_id)
+        return item is None or item.grant is None or item.grant.token != op.token or is_voters_step(item.spec.new)
+
+    async def _propose(self, command: Command, reviewed: list[Complete | Fail | Rejected], left_s: float) -> Outcome:
+        node, op = self._service.node, command.op
+        if not isinstance(op, CompleteBatch):
+            if isinstance(one := reviewed[0], Rejected):
+                return one
+            outcome = await unarchive.submit(node, Command(one, command.key), left_s)
+            if isinstance(outcome, Done) and type(one) is not type(op):
+                message = f"{op.work_id} is COMPLETED, because the leader has computed this step"
+                return Rejected("already_final", message, members={"state": "COMPLETED"})
+            return outcome
+        passed = tuple(one for one in reviewed if isinstance(one, Complete))
+        outcome = Done({"items": []})
+        if passed:
+            outcome = await unarchive.submit(node, Command(CompleteBatch(passed), command.key), left_s)
+        if isinstance(outcome, Rejected):
+            return outcome
+        answers = iter(outcome.value["items"])
+        return Done(
+            {"items": [{"status": "refused", "code": one.code} if isinstance(one, Rejected) else next(answers)
+                       for one in reviewed]}
+        )  # fmt: skip
+
+    async def _reviewed(
+        self, principal: Principal, op: Complete | Fail, *, stranger: bool
+    ) -> Complete | Fail | Rejected:
+        """Raises Problem."""
+        item = check_token(self._tables, op.work_id, op.token, op.holder, "fail" if type(op) is Fail else "complete")
+        if isinstance(item, Rejected):
+            return item if stranger else op
+        if item.end is not None:
+            # A repeat gets its first answer, and costs no quota.
+            return Complete(op.work_id, op.token, holder=op.holder) if isinstance(op, Complete) else op
+        if stranger and is_voters_step(item.spec.new):
+            return await self._step(principal, op)
+        if isinstance(op, Fail):
+            return op
+        if stranger:
+            op = self._checked(principal.node_id or "", item, op)
+        return self._bounded(item, op, stranger=stranger)
+
+    async def _step(self, principal: Principal, op: Complete | Fail) -> Complete | Fail:
+        """The leader's own step replaces the report, so that a stranger can neither choose a step nor fail one."""
+        verb = self._service.submission.verbs["complete"]
+        try:
+            fields = await self._steps.of(self._service.node.replica.machine.item(op.work_id))
+            own = verb.build(verb.check({**fields, "work_id": op.work_id, "token": op.token}), principal)
+        except Problem as problem:
+            if isinstance(op, Complete) or problem.kind.retryable:
+                raise
+            return op
+        assert isinstance(own, Complete)
+        return own
+
+    def _checked(self, node_id: str, item: Item, op: Complete) -> Complete:
+        """A stranger's completion with the follow-ups that it may add. Raises Problem."""
+        tables, new = self._tables, item.spec.new
+        result: dict[str, Any] = unpacked_map(op.result) if new.class_key else {}
+        faults = counts.result_faults(tables, item, result)
+        if new.work_type == PLAN_TYPE and "promote" in result and new.target_node is None:
+            why = f"a worker promotes a model only if it is the item's target_node or trusted; {HOW_TO_TRUST}"
+            faults.append(Fault("/result/promote", why))
+        op = follow_ups.adjusted(tables, item, op)
+        faults += islice(follow_ups.faults_of(tables, item, op), FAULTS_SHOWN)
+        if faults:
+            message = "a worker's report was refused action=report_refused node=%s work_id=%s field=%s"
+            log.warning(message, node_id, item.spec.work_id, faults[0].pointer)
+            raise problem_from_faults(faults)
+        if added := op.spawn if op.then is None else (*op.spawn, op.then):
+            self._service.quotas.check(node_id, FOLLOW_UPS, len(added))
+            if (why_not := follow_ups.why_no_room(tables, item, added)) is not None:
+                raise Problem("queue_full", f"{why_not}: wait until some are finished and retired")
+            self._service.quotas.use(node_id, FOLLOW_UPS, len(added))
+        return op
+
+    def _bounded(self, item: Item, op: Complete, *, stranger: bool) -> Complete:
+        asked = counts.games_asked(item, is_stranger=stranger) if counts.is_counted(self._tables, item) else None
+        if asked is None:
+            return op
+        result = unpacked_map(op.result)
+        kept = counts.bounded(result, asked, self._service.node.settings.quota.rows_per_game if stranger else None)
+        return op if kept is result else replace(op, result=strictjson.pack(kept))
+
+
+REVIEW: web.AppKey[Review] = web.AppKey("review", Review)

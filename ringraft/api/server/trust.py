@@ -1,0 +1,49 @@
+"""Tells a stranger's worker from one that its owner trusts. Only the credential decides, never what a worker says.
+
+A *stranger* is a worker whose token was made without ``trusted``. A node with the cluster secret is none.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ringraft.auth.principals import Principal, Role
+from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
+from ringraft.state.cluster.decide.enrolment import token_of
+from ringraft.state.matching import unpack_map
+from ringraft.state.tables import Tables
+
+HOW_TO_TRUST: Final = "an admin trusts a worker by giving it a token made with: ringraft token create worker --trusted"
+
+
+def trust_of(tables: Tables, node_id: str) -> bool | None:
+    """Whether all tokens of a node are trusted; None if it has none, and so has the cluster secret."""
+    if (enrolled := token_of(tables, node_id)) is not None and not enrolled.is_trusted:
+        return False
+    name = node_id.lower()
+    own = [one.is_trusted for one in tables.tokens.values() if one.role == Role.WORKER and one.node_id.lower() == name]
+    return all(own) if own else None
+
+
+def is_stranger(tables: Tables | None, principal: Principal) -> bool:
+    if principal.role is not Role.WORKER:
+        return False
+    return tables is None or not trust_of(tables, principal.node_id or "")
+
+
+def vouched(tables: Tables | None, principal: Principal, offered: dict[str, Any]) -> dict[str, Any]:
+    """The capabilities of a worker with a token, in which the token alone sets the label ``ringraft=trusted``."""
+    if principal.role is not Role.WORKER:
+        return offered
+    labels = offered.get("labels") or {}
+    if not is_stranger(tables, principal):
+        return {**offered, "labels": dict(sorted({**labels, TRUST_LABEL: TRUSTED}.items()))}
+    if labels.get(TRUST_LABEL) != TRUSTED:
+        return offered
+    return {**offered, "labels": {name: value for name, value in labels.items() if name != TRUST_LABEL}}
+
+
+def registered_with_trust(tables: Tables | None, node_id: str) -> dict[str, Any] | None:
+    """A node's registered capabilities if they may have the label, which an earlier token or release let it set."""
+    node = None if tables is None else tables.nodes.get(node_id.lower())
+    return unpack_map(node.capabilities) if node is not None and TRUST_LABEL.encode() in node.capabilities else None

@@ -1,0 +1,347 @@
+"""What a worker that has only a token can report: its follow-ups, its counts, the steps of plans, and its quota."""
+
+import hashlib
+from contextlib import AsyncExitStack
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ringraft.api.app import SERVICE
+from ringraft.api.cluster.quotas import of_quotas
+from ringraft.api.server.review.counts import bounded
+from ringraft.state.commands import Configure, FormVoters
+from ringraft.state.model import Command
+from ringraft.state.records import VoterRecord
+from tests.api.fake_node import ApiClient, FakeCluster
+from tests.api.training.test_games import upload
+from tests.wording import Naming
+
+GOOD, EVIL = "ab" * 32, "ee" * 32
+HEX = {"board_type": "hex5", "num_players": 2}
+TRUSTED = {"labels": {"ringraft": "trusted"}}
+
+
+class Scene:
+    """An admin and workers with tokens. All talk to the follower."""
+
+    def __init__(self, cluster, stack):
+        self.cluster, self.stack = cluster, stack
+
+    async def start(self, version=None, **settings):
+        cluster = self.cluster
+        self.stack.push_async_callback(cluster.close)
+        for name in ("n1", "n2"):
+            await cluster.add_node(name, **settings)
+        cluster.lead("n1")
+        cluster.append(Command(Configure(cluster.nodes["n1"].settings.limits())))
+        if version is None:
+            cluster.form()
+        else:
+            voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, version) for name in cluster.nodes)
+            cluster.append(Command(FormVoters("f", voters)))
+        self.admin = await self.stack.enter_async_context(ApiClient(cluster.nodes["n2"]))
+        self.stranger = await self.worker("w1")
+        return self
+
+    async def worker(self, node_id, **fields):
+        token = (await ok(self.admin.post("/admin/tokens", {"role": "worker", "node_id": node_id, **fields})))["token"]
+        api = await self.stack.enter_async_context(ApiClient(self.cluster.nodes["n2"], token))
+        api.node_id = node_id
+        return api
+
+    async def claim(self, work_type, api=None, **fields):
+        api = api or self.stranger
+        return (await ok(api.post("/work/claim", {"node_id": api.node_id, "work_types": [work_type], **fields})))[
+            "work"
+        ]
+
+    async def given(self, work_type, config=None, api=None, **fields):
+        await ok(self.admin.post("/work/add", {"work_type": work_type, "config": config or {}, **fields}))
+        return await self.claim(work_type, api)
+
+    def complete(self, item, api=None, **fields):
+        return (api or self.stranger).post("/work/complete", {**lease(item), **fields})
+
+    async def item(self, work_id):
+        return await ok(self.admin.get(f"/work/item/{work_id}"))
+
+    async def best(self):
+        return (await self.admin.get("/models/hex5_2p"))[1].get("model")
+
+
+def lease(item):
+    return {"work_id": item["work_id"], "token": item["lease"]["token"]}
+
+
+async def ok(request):
+    status, body, _ = await request
+    assert status == 200, body
+    return body
+
+
+async def refused(request, status=422):
+    found, body, _ = await request
+    assert found == status, body
+    return body
+
+
+@pytest.fixture
+async def empty():
+    async with AsyncExitStack() as stack:
+        yield Scene(FakeCluster(), stack)
+
+
+@pytest.fixture
+async def scene(empty):
+    return await empty.start()
+
+
+def new(work_type, config=None, **fields):
+    return {"work_type": work_type, "config": config or {}, **fields}
+
+
+GAUNTLET = {**HEX, "planner": "gauntlet", "candidate": EVIL, "opponents": []}
+GAME_ITEMS = [
+    new("plan", {**GAUNTLET, "promote": True}), new("plan", {**HEX, "planner": "loop"}), new("plan", HEX),
+    new("plan", {"planner": "cmaes"}), new("selfplay", HEX), new("training", HEX), new("tournament", HEX),
+    new("gauntlet", {**HEX, "candidate": EVIL}), new("elo_result", {"config": "hex5_2p"}),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("parent", [new("render"), new("selfplay", HEX), new("evaluation", HEX), new("sync", HEX)])
+async def test_an_item_that_asked_for_no_game_items_adds_none(scene, parent):
+    item = await scene.given(**parent)
+    for follow_up in GAME_ITEMS:
+        for field, pointer in (({"spawn": [new("merge"), follow_up]}, "/spawn/1"), ({"then": follow_up}, "/then")):
+            [error] = (await refused(scene.complete(item, **field)))["errors"]
+            assert (error["pointer"], error["message"]) == (pointer, Naming("--trusted"))
+    assert (await ok(scene.admin.get("/work/status")))["total_items"] == 1
+
+
+async def test_own_types_follow_freely_up_to_the_priority_of_their_item(scene):
+    item = await scene.given("render", priority=70)
+    root = item["work_id"]
+    tile = new("tile", HEX, work_id=f"{root}.a", group=root, priority=100, target_node="w1")
+    answer = await ok(scene.complete(item, spawn=[tile], then=new("merge", priority=60)))
+    child, then = await scene.claim("tile"), await scene.item(answer["then"])
+    assert (child["priority"], child["added_by"], then["priority"], then["added_by"]) == (70, "w1", 60, "w1")
+    # It names a game only by the worker's word.
+    await refused(scene.complete(child, then=new("selfplay", HEX)))
+    await ok(scene.complete(child, then=new("tile", work_id=f"{root}.b", group=root)))
+
+
+async def test_the_ids_and_groups_of_loops_and_plans_are_kept(scene):
+    await ok(scene.admin.post("/work/add", new("plan", GAUNTLET, work_id="mine")))
+    item = await scene.given("render")
+    for name in ("loop-0123456789ab.g9.gate", "GAUNTLET-0123456789ab.1", "mine.1", "wffffff-0.1", f"elo-{'0' * 32}"):
+        for field in ("work_id", "group"):
+            assert (await refused(scene.complete(item, then=new("x", **{field: name}))))["detail"] == Naming(name)
+
+
+async def test_a_users_item_that_names_a_game_adds_that_games_stages(scene):
+    item = await scene.given("pipeline", HEX)
+    for wrong in (
+        new("selfplay", {"board_type": "hex8"}), new("selfplay", HEX, game_dataset={"name": "other"}),
+        new("selfplay", HEX, target_node="w1"), new("selfplay", {**HEX, "num_games": 10**6}),
+        new("plan", {**GAUNTLET, "promote": True}), new("plan", {**GAUNTLET, "tallies": {}}), GAME_ITEMS[1],
+    ):  # fmt: skip
+        await refused(scene.complete(item, then=wrong))
+    await ok(scene.complete(item, spawn=[new("selfplay", HEX), new("training", HEX)], then=new("plan", GAUNTLET)))
+
+
+async def test_a_trainer_has_its_own_model_evaluated_but_sets_no_gate(scene):
+    result = {"model": EVIL}
+    item = await scene.given("training", HEX)
+    for wrong in (new("evaluation", {**HEX, "candidate": GOOD}), new("selfplay", HEX), new("training", HEX)):
+        await refused(scene.complete(item, result=result, then=wrong))
+    await ok(scene.complete(item, result=result, spawn=[new("export")], then=new("evaluation", HEX)))
+    rigged = new("plan", {**GAUNTLET, "promote": True, "gate": False, "round": 9}, target_node="w1")
+    for judge, added_by in (({}, "w1"), ({"judge": {"num_games": 8}}, None)):
+        answer = await ok(scene.complete(await scene.given("training", HEX | judge), result=result, then=rigged))
+        gate = await scene.item(answer["then"])
+        assert gate["config"] == {**GAUNTLET, "promote": True, **judge.get("judge", {})}
+        assert (gate["target_node"], gate.get("added_by")) == (None, added_by)
+
+
+async def test_an_own_planner_promotes_only_on_a_worker_that_the_user_chose(scene):
+    config, result = {**HEX, "planner": "mine"}, {"promote": {"model": EVIL, "over": None}}
+    step = await scene.given("plan", config)
+    assert (await refused(scene.complete(step, result=result)))["errors"][0]["pointer"] == "/result/promote"
+    await ok(scene.complete(step, spawn=[new("evaluation", HEX)], then=new("plan", config)))
+    assert await scene.best() is None
+    await ok(scene.complete(await scene.given("plan", config, target_node="w1"), result=result))
+    home = await scene.worker("home", trusted=True)
+    result = {"promote": {"model": GOOD, "over": EVIL}}
+    await ok(scene.complete(await scene.given("plan", config, home), home, result=result, spawn=GAME_ITEMS[4:6]))
+    assert await scene.best() == GOOD
+
+
+@pytest.mark.parametrize("version", [None, 7])
+async def test_the_leader_computes_each_step_whatever_the_worker_reports(empty, version):
+    scene = await empty.start(version)
+    await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
+    body = {**HEX, "candidate": EVIL, "opponents": [GOOD], "promote": True, "rating_share": 0}
+    name = (await ok(scene.admin.post("/gauntlet/start", body)))["id"]
+    forged = {"result": {"state": "done", "promote": {"model": EVIL, "over": GOOD}}, "spawn": GAME_ITEMS[4:5]}
+    step = await scene.claim("plan")
+    answer = await ok(scene.complete(step, **forged))
+    assert answer == await ok(scene.complete(step, **forged))
+    assert answer["spawned"] == [f"{name}.o0.0", f"{name}.o0.20"]
+    while (match := await scene.claim("evaluation")) is not None:
+        assert "added_by" not in match
+        await ok(scene.complete(match, result={"wins": 0, "draws": 0, "losses": 100_001}))
+    scene.cluster.lead("n2")
+    failure = {**lease(await scene.claim("plan")), "error": "no", "retryable": False}
+    assert (await refused(scene.stranger.post("/work/fail", failure), 409))["state"] == "COMPLETED"
+    report = await ok(scene.admin.get(f"/gauntlet/status?id={name}"))
+    assert (report["state"], report["decision"], report["games"]) == ("done", "not_better", 40)
+    assert await scene.best() == GOOD
+
+
+async def test_a_step_that_no_planner_can_take_fails_as_the_worker_says(scene):
+    step = await scene.given("plan", {**HEX, "planner": "gauntlet"})
+    await refused(scene.complete(step, result={"promote": {"model": EVIL}}))
+    failure = {**lease(step), "error": "no candidate", "retryable": False}
+    assert (await ok(scene.stranger.post("/work/fail", failure)))["state"] == "FAILED"
+
+
+async def test_a_step_of_a_search_adds_only_its_own_generation(scene):
+    name = (await ok(scene.admin.post("/cmaes/start", {"population": 4})))["id"]
+    step = await scene.claim("plan")
+    scoring = new("cmaes", {"weights": [1]}, work_id=f"{name}.g1.c0.0", group=name)
+    then = new("plan", step["config"] | {"search": name}, work_id=f"{name}.1.0", group=name)
+    for wrong in (scoring | {"work_type": "selfplay"}, then | {"config": GAUNTLET | {"search": name}}):
+        await refused(scene.complete(step, then=wrong))
+    await ok(scene.complete(step, spawn=[scoring], then=then))
+
+
+async def test_a_tournament_without_seats_adds_its_plan(scene):
+    item = await scene.given("tournament", HEX)
+    name, config = f"tournament-{item['lease']['token']:x}", {**HEX, "planner": "tournament", "agents": [GOOD, EVIL]}
+    await refused(scene.complete(item, then=new("plan", {**config, "played": []}, work_id=name, group=name)))
+    await ok(scene.complete(item, then=new("plan", config, work_id=name, group=name)))
+
+
+async def test_a_batch_and_the_stream_are_reviewed_too(scene):
+    first, second = await scene.given("render"), await scene.given("selfplay", {**HEX, "num_games": 2})
+    wrong = {**lease(first), "then": GAME_ITEMS[0]}
+    batch = {"items": [wrong, {**lease(second), "result": {"games": 3}}]}
+    answers = (await ok(scene.stranger.post("/work/complete_batch", batch)))["items"]
+    assert answers == [{"status": "refused", "code": "invalid_field"}, {"status": "completed"}]
+    assert (await scene.item(second["work_id"]))["result"] == {"games": 2, "reported_counts": {"games": 3}}
+    api = scene.stranger
+    async with api.session.ws_connect(
+        f"{api.node.url}/work/stream", protocols=["ringraft.v1"], headers=api.headers
+    ) as ws:
+        for body, status in ((wrong, 422), ({**lease(first), "then": new("merge")}, 200)):
+            await ws.send_bytes(msgpack.packb([[1, "complete", body]]))
+            assert msgpack.unpackb(await ws.receive_bytes())[0][1] == status
+
+
+async def test_a_report_with_a_token_that_is_not_granted_yet_is_not_proposed(scene):
+    scene.cluster.proposed.clear()
+    await refused(scene.complete({"work_id": "later", "lease": {"token": 4096 * 99}}, then=GAME_ITEMS[0]), 404)
+    assert not scene.cluster.proposed
+
+
+async def test_games_and_rows_count_up_to_what_was_asked(scene):
+    result = {"sha256": EVIL, "games": 10**6, "rows": 10**9}
+    await ok(scene.complete(await scene.given("selfplay", {**HEX, "num_games": 1}), result=result))
+    await ok(scene.complete(await scene.given("selfplay", HEX), result=result | {"rows": 1}))
+    assert scene.cluster.nodes["n1"].replica.machine.tables.datasets["hex5_2p"].totals[1:3] == (5001, 10_001)
+    own = await scene.given("render", {"num_games": 1})
+    await ok(scene.complete(own, result=result))
+    assert (await scene.item(own["work_id"]))["result"] == result
+
+
+@given(st.lists(st.integers(-5, 10**12), min_size=3, max_size=3), st.integers(1, 5000))
+def test_outcomes_that_are_cut_keep_their_proportions(counts, asked):
+    result = dict(zip(("wins", "draws", "losses"), counts, strict=True))
+    kept, played = bounded(result, asked, None), sum(max(0, count) for count in counts)
+    assert (kept is result) == (played <= asked)
+    assert sum(max(0, kept[name]) for name in result) == min(played, asked)
+    assert all(abs(kept[name] - count * min(1, asked / played)) < 1 for name, count in result.items() if count > 0)
+
+
+async def test_a_match_without_players_names_only_those_of_its_game(scene):
+    await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
+    item, counts = await scene.given("evaluation", HEX), {"wins": 20, "draws": 0, "losses": 0, "opponent": "random"}
+    assert (await refused(scene.complete(item, result=counts | {"candidate": EVIL})))["detail"] == Naming("candidate")
+    await ok(scene.complete(item, result=counts | {"candidate": GOOD}))
+
+
+async def test_only_a_trusted_token_gives_the_label_that_a_training_requires(scene, tmp_path):
+    train = "{command: [t, '{files}'], requirements: {labels: {ringraft: trusted}}}"
+    game = f"name: mine\nselfplay: {{command: [p]}}\ntrain: {train}"
+    await ok(scene.admin.post("/games", await upload(scene.cluster.nodes["n2"], tmp_path, text=game)))
+    await ok(scene.admin.post("/work/add", new("training", {"board_type": "mine"})))
+    home = await scene.worker("home", trusted=True)
+    registration = {"incarnation": 1, "roles": ["worker"], "allow_code": True}
+    # Registered as an earlier release would have stored it, and then by the worker itself.
+    for api in (scene.admin, scene.stranger):
+        await ok(api.post("/nodes/register", {**registration, "node_id": "w1", "capabilities": TRUSTED}))
+        assert await scene.claim("training") is None
+        assert await scene.claim("training", capabilities=TRUSTED) is None
+    await refused(scene.stranger.post("/work/claim", {"node_id": "home"}), 403)
+    await refused(scene.stranger.post("/nodes/register", {**registration, "node_id": "w1", "roles": ["voter"]}), 403)
+    pipeline = await scene.given("pipeline", {"board_type": "mine"})
+    elsewhere = new("training", {"board_type": "mine"}, requirements={"labels": {"zone": "eu"}})
+    assert (await refused(scene.complete(pipeline, then=elsewhere)))["detail"] == Naming("label")
+    leaf = await scene.given("selfplay", {"board_type": "mine"})
+    assert (await refused(scene.complete(leaf, then=new("deploy"))))["detail"] == Naming("registered game")
+    await ok(home.post("/nodes/register", {**registration, "node_id": "home"}))
+    assert (await scene.claim("training", home, capabilities={"cpus": 1}))["work_type"] == "training"
+
+
+async def test_quotas_refuse_refill_and_are_listed(empty):
+    scene = await empty.start(**{"quota.follow_ups_per_hour": 3, "quota.upload_bytes_per_hour": 10})
+    first, second = await scene.given("render"), await scene.given("render")
+    await refused(scene.complete(first, spawn=[new("tile")] * 4), 413)
+    await ok(scene.complete(first, spawn=[new("tile")] * 3))
+    assert (await refused(scene.complete(second, then=new("tile")), 429))["detail"] == Naming(
+        "quota.follow_ups_per_hour"
+    )
+
+    def put(api, data):
+        return api.request("PUT", f"/data/file/{hashlib.sha256(data).hexdigest()}", data=data)
+
+    await ok(put(scene.stranger, b"12345678"))
+    await refused(put(scene.stranger, b"87654321"), 429)
+    await ok(put(await scene.worker("home", trusted=True), b"more than the whole quota"))
+    leader = scene.cluster.nodes["n1"].server.app[SERVICE]
+    [problem] = await of_quotas(leader)
+    assert (problem.kind, problem.subject) == ("worker_over_quota", "w1")
+    assert problem.cause == Naming("quota.follow_ups_per_hour", "quota.upload_bytes_per_hour")
+    scene.cluster.clock.advance_ms(3_600_000)
+    await ok(put(scene.stranger, b"87654321"))
+    assert await of_quotas(leader) == []
+
+
+async def test_a_voter_fetches_from_a_stranger_only_within_its_quota(empty):
+    scene = await empty.start(**{"quota.upload_files_per_hour": 1})
+    leader, fetch = scene.cluster.nodes["n1"], [{"sha256": one, "size_bytes": 1, "from": "w1"} for one in (GOOD, EVIL)]
+    take = leader.replicator.take
+
+    async def with_orders(announcement):
+        return await take(announcement) | {"fetch": fetch}
+
+    leader.replicator.take = with_orders
+    announcement = {"node_id": "n2", "catalog": None, "is_all": True, "room_bytes": 10**9}
+    assert (await ok(scene.admin.post("/data/announce", announcement)))["fetch"] == fetch[:1]
+
+
+async def test_follow_ups_leave_half_of_the_queue(empty):
+    scene = await empty.start(**{"queue.items_max": 2000})
+    item = await scene.given("render")
+    assert (await refused(scene.complete(item, spawn=[new("tile")] * 1000), 429))["detail"] == Naming("items_max")
+
+
+async def test_a_stranger_does_not_rename_a_stored_file(scene):
+    path = f"/data/file/{hashlib.sha256(b'net').hexdigest()}"
+    for api, name in ((scene.admin, "net.onnx"), (scene.stranger, "net.txt")):
+        headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{name}; rename=true"}
+        await ok(api.request("PUT", path, data=b"net", headers=headers))
+    await ok(scene.stranger.post("/data/replicate", {"sha256": path[-64:], "name": "net.txt"}))
+    assert "net.onnx" in (await scene.admin.get(path))[2]["Content-Disposition"]
