@@ -14,13 +14,24 @@ from ringraft.responses.work import (
     Gang,
     GangMember,
     ItemCheckpoint,
+    ItemDataset,
     Lease,
     QueueCounts,
     QueueStatus,
     SavedFiles,
     WorkItem,
 )
-from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
+from ringraft.state.model import (
+    FINAL,
+    LEASED,
+    PENDING,
+    RUN_TYPE,
+    RUNNING,
+    STATE_NAMES,
+    HistoryEntry,
+    NewItem,
+    WorkState,
+)
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.storage.item_codec import unpack_untouched
 from ringraft.state.records import Checkpoint, Cost, Item, Save, member_on, needs_code
@@ -114,10 +125,7 @@ def item(one: Item, token: int | None = None) -> WorkItem:
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
     if new.experiment or new.span is not None or new.has_state:
-        window = None if new.span is None else window_view(Window(new.span, new.left_out))
-        shown["game_dataset"] = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
-        if new.has_state:
-            shown["game_dataset"]["has_state"] = True
+        shown["game_dataset"] = _dataset(new)
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
     if (saved := one.checkpoint) is not None:
@@ -132,6 +140,14 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         shown["campaign"] = spec.minted[0]
     if spec.trace:
         shown["traceparent"] = f"00-{spec.trace}"
+    return shown
+
+
+def _dataset(new: NewItem) -> ItemDataset:
+    window = None if new.span is None else window_view(Window(new.span, new.left_out))
+    shown: ItemDataset = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
+    if new.has_state:
+        shown["has_state"] = True
     return shown
 
 
