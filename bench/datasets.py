@@ -22,6 +22,7 @@ from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import encode_command
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, Limits, NewItem
+from ringraft.state.records import Selection
 from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
 VARIANT = "hex8_2p"
@@ -50,7 +51,12 @@ class Dataset:
     def fill(self, files: int) -> None:
         for _ in track(range(self.files, files, 1000), "files", console=Console(stderr=True), transient=True):
             items = tuple((0, GAMES, 4000, ((self.new_file(), 3 << 20),)) for _ in range(1000))
-            self.apply(ops.ImportGames(VARIANT, "", self.files.to_bytes(32), 0, items))
+            model = hashlib.sha256(str(generation := self.files // 5000).encode()).digest()
+            numbers = range(self.files - 1000, self.files)
+            origins = tuple(
+                (f"loop-3f9c1a2b.g{generation}.play.{n}", f"cheap-{n % 50}", model, generation, 1) for n in numbers
+            )
+            self.apply(ops.ImportGames(VARIANT, "", self.files.to_bytes(32), 0, items, origins=origins))
 
     def completion_us(self) -> float:
         """The CPU time of a completion, with the hashing of its changes."""
@@ -62,6 +68,13 @@ class Dataset:
             complete = ops.Complete(work_id, token, msgpack.packb({"games": GAMES, "rows": 4000}), artifacts)
             took_s += cpu_s(lambda op=complete: (self.apply(op), self.machine.digest()))  # type: ignore[misc]
         return took_s / SAMPLES * 1e6
+
+    def excluding_ms(self, selection: Selection, training: ops.Add) -> tuple[float, float]:
+        """The CPU time of an exclusion with the next training, and of the training after that."""
+        first_s = cpu_s(lambda: (self.apply(ops.ExcludeGames(VARIANT, selection)), self.apply(training)))
+        second_s = cpu_s(lambda: self.apply(training))
+        self.apply(ops.IncludeGames(VARIANT, selection))
+        return first_s * 1000, second_s * 1000
 
 
 def cpu_s(function: Callable[[], object]) -> float:
@@ -91,12 +104,16 @@ def measure(dataset: Dataset, files: int) -> dict[str, float]:
     completion_us, machine = dataset.completion_us(), dataset.machine
     training = ops.Add(NewItem("training", b"\x80", class_key=VARIANT, window=(GAMES * WINDOW_FILES_MAX, 0, 0)))
     training_ms = cpu_s(lambda: dataset.apply(training)) * 1000
+    selections = {"node": Selection("cheap-7"), "file": Selection(file=bytes(32)), "all": Selection(version=1)}
+    excluding = {name: dataset.excluding_ms(one, training) for name, one in selections.items()}
     chunks, restoring = list(machine.snapshot()), machine.restoring()
     return {
         "files": dataset.files,
         "completion_us": completion_us,
         "training_ms": training_ms,
         "training_log_bytes": len(encode_command(Command(training))),
+        **{f"exclude_{name}_ms": first for name, (first, _) in excluding.items()},
+        **{f"after_{name}_ms": second for name, (_, second) in excluding.items()},
         "snapshot_mb": sum(map(len, chunks)) / 1e6,
         "snapshot_step_ms": longest_step_ms(machine.snapshot()),
         "restore_step_ms": longest_step_ms(step for chunk in chunks for step in restoring.take(chunk)),

@@ -160,8 +160,17 @@ class DatasetOfNode(TypedDict):
     played: Totals
     changed: Totals
     """The part of `played` that this request excludes or includes."""
-    models: list[int]
+
+
+class ModelsOfNode(TypedDict):
+    dataset: str
+    generations: list[int]
+    """Those that were trained on the worker or on its games, and their descendants, unless they are abandoned."""
+    trained_on_it: list[int]
+    rollback_to: int | None
+    """The newest earlier generation that a rollback can go to."""
     rollback: str | None
+    """That command."""
 
 
 class MachineOfNode(TypedDict):
@@ -178,6 +187,7 @@ class TrustChanged(TypedDict):
     released: int
     cancelled: int
     datasets: list[DatasetOfNode]
+    models: list[ModelsOfNode]
     machine: MachineOfNode | None
     join_token: str | None
     """The id of the join token that enrolled it, if that can enrol it again under another name."""

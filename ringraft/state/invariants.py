@@ -28,9 +28,10 @@ from ringraft.state.records import ClassKey, Item, class_of_shape
 from ringraft.state.tables import Tables, reindex
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import class_of
-from ringraft.state.training.datasets import Totals, listed
+from ringraft.state.training.datasets import Totals, kept, listed
 from ringraft.state.training.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.training.decide.promotion import CONFIGS_MAX
+from ringraft.state.training.exclusions import distrusted, filter_of, rules_of
 
 
 def check(machine: StateMachine) -> None:
@@ -280,7 +281,14 @@ def check_datasets(tables: Tables) -> None:
     """Check each dataset's totals and times against its pages."""
     numbers = {(key, number) for key, one in tables.datasets.items() for number in range(one.first_page, one.end_page)}
     assert numbers == tables.game_pages.keys(), "datasets and their pages do not match"
+    assert tables.exclusions.keys() <= tables.datasets.keys(), "there are exclusions without a dataset"
+    assert tables.distrusts.keys().isdisjoint(tables.indexes.leases), "a distrusted node holds a lease"
     for key, dataset in tables.datasets.items():
+        if rules := filter_of(tables, dataset):
+            left = [one for one in listed(tables, dataset, 0, dataset.totals[0]) if not rules.excludes(*one)]
+            assert left == list(kept(tables, dataset, 0, dataset.totals[0])), f"the filter of {key} is out of date"
+            own = [one.selection for one in rules_of(tables, key)]
+            assert list(rules.selections) == own + distrusted(tables), f"the filter of {key} has other rules"
         starts = [Totals(*tables.game_pages[key, n].before) for n in range(dataset.first_page, dataset.end_page)]
         totals, next_ms, seen = starts[0] if starts else Totals(), 0, set()
         for position, one in listed(tables, dataset, 0, dataset.totals[0]):
@@ -375,6 +383,7 @@ def check_indexes(tables: Tables) -> None:
         *by_items,
         "campaign_items",
         "loop_items",
+        "follow_ups",
         "deciding_items",
         "state_holders",
         "live_of",

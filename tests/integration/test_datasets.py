@@ -1,5 +1,6 @@
 """Datasets on a real cluster: a loop's windows through a killed leader, and export and import."""
 
+import gzip
 import json
 import os
 
@@ -133,3 +134,61 @@ def test_an_import_adds_its_games_once_and_its_export_gives_the_same_dataset(toy
 
     missing = cli(toy, "dataset", "import", "toy", tmp_path / "gone", "--games", 1)
     assert missing.returncode == 2 and "gone is missing; give a file of games" in missing.stderr
+
+
+PACKED = {
+    "game.yaml": """
+name: packed
+selfplay: {command: [sh, play.sh, "{seed}", "{out}"]}
+train: {command: [sh, train.sh, "{files_dir}", "{out}"]}
+match: {command: [sh, match.sh, "{num_games}"]}
+""",
+    "play.sh": """echo "$1" | gzip > "$2/games.gz" """,
+    "train.sh": """for file in "$1"/*; do gzip -t "$file" || exit 1; done; zcat "$1"/* > "$2/model" """,
+    "match.sh": SCRIPTS["match.sh"],
+}
+
+
+def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its_name(toy, tmp_path):
+    for name, text in PACKED.items():
+        (tmp_path / "game").mkdir(exist_ok=True)
+        (tmp_path / "game" / name).write_text(text)
+    answer(toy, "game", "add", tmp_path / "game")
+    for number, name in enumerate(("a/old.gz", "b/games.gz", "c/games.gz")):
+        (path := tmp_path / "old" / name).parent.mkdir(parents=True)
+        path.write_bytes(gzip.compress(b"imported %d\n" % number)[: -9 if number == 2 else None])
+        os.utime(path, (1000 + number, 1000 + number))
+    answer(toy, "dataset", "import", "packed", tmp_path / "old", "--games", 6, "--rows", 30)
+    sizes = {"num_games": 2, "games_per_item": 2, "judge_games": 2, "final_games": 2, "rating_share": 0}
+    loop = toy.post("n1", "/loop/start", {"board_type": "packed", "generations": 1, "window_games": 6, **sizes})
+    name = loop.ok()["id"]
+
+    def ended():
+        found = toy.get("n1", f"/loop/status?id={name}&consistency=linearizable").body
+        return found.get("state") in ("done", "failed") and found
+
+    assert "games-2.gz" in eventually(ended)["why"]
+    fix = eventually(lambda: [line for line in cli(toy, "status").stdout.splitlines() if "dataset exclude" in line])
+    assert "several files" in cli(toy, "dataset", "exclude", "packed", "--file", "games.gz").stderr
+    ran = cli(toy, "dataset", "exclude", "packed", "--file", "games-2.gz")
+    assert "excluded 2 games in 1 file" in ran.stderr and ran.stderr.split()[-1] in fix[0]
+    answer(toy, "loop", "resume", name)
+    assert eventually(ended)["state"] == "done"
+    answer(toy, "data", "get", answer(toy, "dataset", "show", "packed")["trained"][-1], "--to", tmp_path / "model")
+    assert sorted((tmp_path / "model").read_text().splitlines())[1:] == ["imported 0", "imported 1"]
+    assert "games-2.gz" in cli(toy, "dataset", "show", "packed").stdout
+    assert answer(toy, "dataset", "exclude", "packed", "--file", "old.gz", "--dry-run")["changed"]["games"] == 2
+
+    exported = answer(toy, "dataset", "export", "packed", "--to", tmp_path / "export")
+    assert (exported["games"], exported["files"], exported["excluded"]) == (6, 3, 1)
+    answer(toy, "dataset", "import", "packed", tmp_path / "export", "--name", "copy")
+    copy, (*_, last) = answer(toy, "dataset", "show", "packed", "--name", "copy"), items_of(toy, "packed:copy")
+    assert (copy["games"], copy["rows"], copy["files"]) == (6, 30, 3)
+    assert (last["node"], last["generation"], last["version"]) == ("w1", 0, 1) and last["work_id"].startswith(name)
+    assert "included 2 games" in cli(toy, "dataset", "include", "packed", "--file", "games-2.gz").stderr
+    said = cli(toy, "node", "distrust", "w1", "--since", "1h", "--dry-run").stderr
+    assert "packed_2p: would exclude 2 games" in said and "generation 1 " in said
+
+
+def items_of(cluster, key):
+    return cluster.get("n1", f"/datasets/{key}/items").ok()["items"]

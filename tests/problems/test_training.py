@@ -11,10 +11,10 @@ from ringraft.problems import training as rules
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
-from ringraft.state.records import EndlessOrder
+from ringraft.state.records import EndlessOrder, Selection
 from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.health import use_view
-from ringraft.state.training.results import DIVERGED
+from ringraft.state.training.results import DIVERGED, SUSPECT
 from tests.state import support
 from tests.state.support import Queue, new_item, order, restored
 
@@ -274,3 +274,26 @@ def test_nothing_is_noted_while_a_voter_of_the_last_release_remains(monkeypatch)
     run.play(4, sha256=MODEL)
     run.done(ops.Fail(*run.take("training")[0], f"{DIVERGED}loss = NaN"))
     assert run.machine.tables.datasets[KEY].health is None
+
+
+def test_a_file_that_a_failed_training_named_is_a_problem_until_it_is_excluded():
+    run = Run()
+    run.play(2)
+    run.done(ops.Fail(*run.take("training")[0], SUSPECT.format(name="games.gz", sha256=MODEL)))
+    problem = run.problems["training_fails_on_file"]
+    assert "games.gz" in problem.cause and f"ringraft dataset exclude {KEY} --file {MODEL}" in problem.fix
+    run.done(ops.ExcludeGames(KEY, Selection(file=bytes.fromhex(MODEL))))
+    assert run.problems == {}
+
+
+def test_playing_games_that_are_excluded_as_they_arrive_is_a_problem():
+    run = Run()
+    run.play(rules.EXCLUDED_MIN)
+    run.done(ops.ExcludeGames(KEY, Selection(version=1)), step_ms=1000)
+    assert run.problems == {}
+    run.do(ops.Tick(), step_ms=1)
+    run.play(rules.EXCLUDED_MIN)
+    assert list(run.problems) == ["games_excluded"]
+    run.add_game(2)
+    run.play(1)
+    assert run.problems == {}

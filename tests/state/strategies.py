@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Command, Entry, Epoch, Key, Limits, NewItem
-from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord
+from ringraft.state.records import CampaignOrder, ScheduleOrder, Selection, VoterRecord
 
 WALL_START_MS = 1_700_000_000_000
 SHORT = Limits(
@@ -186,8 +186,29 @@ campaign_and_schedule_ops: st.SearchStrategy[Any] = st.one_of(
     st.builds(ops.RunSchedule, st.just("s")),
 )
 
+selections = st.sampled_from(
+    [Selection("n1"), Selection(item="a"), Selection(file=bytes(32)), Selection(generations=(0, 2)), Selection()]
+)
+games = st.tuples(st.just(0), st.integers(0, 3), st.just(1), st.sampled_from([(), ((bytes(32), 9),)]))
+origins = st.tuples(names, nodes, st.just(b""), st.integers(0, 4), st.none())
+exclusion_ops: st.SearchStrategy[Any] = st.one_of(
+    st.builds(
+        lambda source, one, origin: ops.ImportGames("hex8_2p", "", bytes([source]) * 32, 0, (one,), origins=(origin,)),
+        st.integers(0, 9),
+        games,
+        origins,
+    ),
+    st.builds(
+        ops.Add, items.map(lambda new: replace(new, work_type="training", class_key="hex8_2p", window=(0, 2, 0)))
+    ),
+    st.builds(ops.ExcludeGames, st.just("hex8_2p"), selections),
+    st.builds(ops.IncludeGames, st.just("hex8_2p"), selections),
+    st.builds(ops.DistrustNode, nodes, st.sampled_from([0, WALL_START_MS + 5_000])),
+    st.builds(ops.TrustNode, nodes),
+)
+
 keys = st.none() | st.builds(Key, st.just("p"), st.sampled_from(["k1", "k2"]), st.sampled_from([b"x", b"y"]))
-commands = st.builds(Command, verbs | campaign_and_schedule_ops, keys)
+commands = st.builds(Command, verbs | campaign_and_schedule_ops | exclusion_ops, keys)
 steps = st.tuples(st.sampled_from([0, 10, 2_000, 7_000, 30_000]), st.lists(commands, max_size=4).map(tuple))
 
 

@@ -10,15 +10,16 @@ from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training import exclusions
+from ringraft.api.training import exclusions, influence
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Checker, Field, Object, String
 from ringraft.responses.admin import DatasetOfNode, Distrust, TrustChanged
-from ringraft.state.cluster.decide.distrust import WHY_CHARS_MAX, follow_ups_of
+from ringraft.state.cluster.decide.distrust import FOLLOW_UPS_MAX, WHY_CHARS_MAX, follow_ups_of
 from ringraft.state.cluster.decide.drain import original_id
 from ringraft.state.cluster.decide.enrolment import has_ended, token_of
 from ringraft.state.commands import DistrustNode, TrustNode
+from ringraft.state.model import Command
 from ringraft.state.pools.decide import machine_of
 from ringraft.state.records import DatasetRecord, DistrustRecord, Selection
 from ringraft.state.tables import Tables
@@ -63,7 +64,11 @@ async def change(call: Call) -> TrustChanged:
     if body.get("dry_run"):
         return answer
     done = await commit(call, call.command(verb, op), verb)
-    return {**answer, "dry_run": False, "released": done.get("released", 0), "cancelled": done.get("cancelled", 0)}
+    released, cancelled = done.get("released", 0), done.get("cancelled", 0)
+    while done.get("cancelled") == FOLLOW_UPS_MAX:
+        done = await commit(call, Command(op))
+        cancelled += done["cancelled"]
+    return {**answer, "dry_run": False, "released": released, "cancelled": cancelled}
 
 
 async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> TrustChanged:
@@ -74,8 +79,9 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
     own = Selection(node=name, since_wall_ms=since_ms)
     rows = [await _of_dataset(tables, one, own, is_distrust=is_distrust) for _, one in sorted(tables.datasets.items())]
     found = [row for row in rows if row is not None]
+    models = await influence.models_of(tables, own) if is_distrust else []
     node_id = known.node_id if known else original_id(tables, name)
-    if node_id is None and machine is None and not found:
+    if node_id is None and machine is None and not (found or models or name in tables.indexes.leases):
         message = f"no node {op.node_id} is known, and no dataset has its games; `ringraft node list` shows the nodes"
         raise Problem("not_found", message)
     follow_ups = {one.spec.id for one in follow_ups_of(tables, name, since_ms)} if is_distrust else set()
@@ -90,6 +96,7 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
         "released": len(tables.indexes.leases.get(name, {}).keys() - follow_ups) if is_distrust else 0,
         "cancelled": len(follow_ups),
         "datasets": found if is_distrust or known else [],
+        "models": models,
         "machine": {"pool": machine.pool, "host": machine.host or None} if machine and is_distrust else None,
         "join_token": None if join is None or has_ended(join, tables.wall_ms) else join.token_id,
     }
@@ -98,10 +105,9 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
 async def _of_dataset(
     tables: Tables, dataset: DatasetRecord, own: Selection, *, is_distrust: bool
 ) -> DatasetOfNode | None:
-    """None if the worker has had no part in the dataset."""
+    """None if the worker has played none of its games."""
     played = await exclusions.count(tables, dataset, Filter([own]))
-    tainted = await _trained_with(tables, dataset, own) if is_distrust else []
-    if not (played.items or tainted):
+    if not played.items:
         return None
     old = filter_of(tables, dataset)
     others = [one.selection for one in rules_of(tables, dataset.key)]
@@ -112,13 +118,7 @@ async def _of_dataset(
         "dataset": dataset.key,
         "played": totals_view(played),
         "changed": totals_view(are.since(were) if is_distrust else were.since(are)),
-        "models": tainted,
-        "rollback": None,
     }
-
-
-async def _trained_with(tables: Tables, dataset: DatasetRecord, own: Selection) -> list[int]:
-    return []
 
 
 def routes() -> list[Route]:

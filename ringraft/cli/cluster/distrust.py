@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 import click
 
 from ringraft.cli.cluster.nodes import NODE_ID
@@ -51,6 +53,12 @@ async def trust(target: Target, node_id: str, dry_run: bool) -> None:
     render(done, f"{done['node_id']} {state if done['was_distrusted'] else 'was not distrusted'}", *rows)
 
 
+def _ranges(numbers: list[int]) -> str:
+    """Rising numbers as in ``3, 7-9``."""
+    runs = ([number for _, number in run] for _, run in groupby(enumerate(numbers), lambda one: one[1] - one[0]))
+    return ", ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
+
+
 def _distrusted(done: Answer) -> list[str]:
     would = done["dry_run"]
     be, were = ("would be", "would be") if would else ("is", "were")
@@ -60,6 +68,12 @@ def _distrusted(done: Answer) -> list[str]:
         found.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")
     for one in done["datasets"]:
         found.append(f"{one['dataset']}: {'would exclude' if would else 'excluded'} {games_in_files(one['changed'])}")
+    for one in done["models"]:
+        own = f" ({_ranges(one['trained_on_it'])} on the worker itself)" if one["trained_on_it"] else ""
+        what = "were trained on its games or on it, or descend from such a model"
+        found.append(f"{one['dataset']}: the models of generation {_ranges(one['generations'])} {what}{own}")
+        anew = "no earlier generation can be gone back to; to be rid of them, start a loop under a new name"
+        found.append(f"  to remove them: {one['rollback']}" if one["rollback"] else f"  {anew}")
     if machine := done["machine"]:
         host = f", and its host {machine['host']} avoided" if machine["host"] else ""
         found.append(f"its machine {be} given back by pool {machine['pool']}{host}")

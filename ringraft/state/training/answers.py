@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from ringraft.state.model import NewItem
 from ringraft.state.queue.commands import Claim, Complete
-from ringraft.state.queue.decision import EntryContext
+from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import Item, ShapeKey
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaigns import CampaignItemFactory, could_create_campaign_item
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
-from ringraft.state.training.decide import health
+from ringraft.state.training.decide import exclusion, health
 from ringraft.state.training.games import (
     game_name,
     game_of,
@@ -38,7 +39,6 @@ class Answers(TrainingTables):
     states_needed = states_needed
     state_holder = state_holder
     could_make_item = could_create_campaign_item
-    after_failure = health.after_failure
 
     def bound(self, new: NewItem) -> NewItem:
         if new.window is not None:
@@ -75,6 +75,9 @@ class Answers(TrainingTables):
     def sequel_of(self, item: Item, op: Complete) -> Completion | None:
         new = item.spec.new
         return Completion(self, item, op) if new.work_type in TRAINING_TYPES or new.game or op.trainer_state else None
+
+    def after_failure(self, item: Item, error: str, at: EntryContext) -> Mapping[RecordId, Any]:
+        return {**health.after_failure(self, item, error, at), **exclusion.after_failure(self, item)}
 
     def is_excused(self, item: Item) -> bool:
         new, grant = item.spec.new, item.grant

@@ -95,3 +95,26 @@ async def test_a_distrust_says_what_it_changes_and_is_shown_until_it_is_undone(c
         ]
         assert (await api.post("/admin/trust", {"node_id": "w1"}))[1]["datasets"][0]["changed"]["games"] == 6
         assert len(await listed(api)) == 6
+
+
+async def test_a_distrust_names_the_models_that_the_worker_had_a_part_in_and_their_rollback(cluster: FakeCluster):
+    async def run(node, work_type, result, config, **window):
+        body = {"work_type": work_type, "config": {"board_type": "hex8", **config}}
+        assert (await api.post("/work/add", body | {"game_dataset": {"name": "a", **window}}))[0] == 200
+        work = (await api.post("/work/claim", {"node_id": node}))[1]["work"]
+        done = {"work_id": work["work_id"], "token": work["lease"]["token"], "result": result}
+        assert (await api.post("/work/complete", done))[0] == 200
+
+    async def named(node):
+        rows = (await api.post("/admin/distrust", {"node_id": node, "dry_run": True}))[1]["models"]
+        return [(one["generations"], one["trained_on_it"], one["rollback"]) for one in rows]
+
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        for number, (player, trainer) in enumerate((("w1", "t1"), ("w7", "t1"), ("w1", "t7"), ("w1", "t1")), 1):
+            model = {"model": sha(99 + number)} if number > 1 else {}
+            await run(player, "selfplay", {"games": 2, "sha256": sha(number)}, model | {"num_games": 2})
+            await run(trainer, "training", {"model": sha(100 + number)}, model, window_games=2)
+        assert [one["generation"] for one in (await api.get(f"{PATH}:a/items"))[1]["items"]] == [0, 1, 2, 3]
+        assert await named("w7") == [([2, 3, 4], [], "ringraft model rollback hex8_2p --name a --to 1")]
+        assert await named("t7") == [([3, 4], [3], "ringraft model rollback hex8_2p --name a --to 2")]
+        assert await named("w1") == [([1, 2, 3, 4], [], None)]

@@ -101,3 +101,18 @@ def test_a_machines_worker_is_as_trusted_as_its_pool(is_trusted):
     queue.done(ops.RentMachine("p", "p-1", (record.revision, 0), PRICE, "t1", bytes(32), is_trusted=is_trusted))
     token_id = queue.done(ops.Enrol(join_id="t1", join_sha256=bytes(32), node_id="p-1", sha256=b"w" * 32))["token_id"]
     assert queue.machine.tables.tokens[token_id].is_trusted == is_trusted
+
+
+def test_a_distrusted_workers_machine_is_given_back_and_every_pool_of_its_site_avoids_its_host():
+    queue = pool()
+    for name, site in (("same", "vast"), ("other", "runpod")):
+        queue.done(ops.SetPool(name, PoolOrder(site, 1, b"\x80")))
+    rent(queue, "p-1")
+    queue.done(ops.NoteMachine("p-1", "77", host="host-3"))
+    queue.done(ops.RegisterNode("p-1", 1, ("worker",), None, b"", (), "1"))
+    queue.done(ops.DistrustNode("P-1"))
+    tables = queue.machine.tables
+    assert (tables.machines["p-1"].state, tables.machines["p-1"].why) == ("draining", "its worker is distrusted")
+    assert [name for name, one in tables.pools.items() if "host-3" in dict(one.avoided)] == ["p", "same"]
+    queue.done(ops.TrustNode("p-1"))
+    assert "p-1" in tables.drained

@@ -10,6 +10,7 @@ import pytest
 
 from ringraft.duties.file_references import lacking, referenced
 from ringraft.state import commands as ops
+from ringraft.state.cluster.decide import distrust
 from ringraft.state.model import Limits
 from ringraft.state.records import Exclusion, Selection
 from ringraft.state.training import datasets, exclusions, pages
@@ -18,7 +19,7 @@ from ringraft.state.training.health import use_view
 from ringraft.state.training.pages import Origin
 from ringraft.state.training.results import SUSPECT
 from tests.breadth import by_tier
-from tests.state.support import LEASE_MS, Queue, code, new_item, restored
+from tests.state.support import LEASE_MS, Queue, code, create, new_item, restored
 
 HEX = "hex8_2p"
 
@@ -259,3 +260,28 @@ def test_a_worker_that_is_unknown_can_be_distrusted_and_one_that_was_drained_sta
         queue.done(op)
     assert queue.claim("gone") == queue.claim("w1") == []
     assert code(queue.do(ops.TrustNode("nobody"))) == "not_found"
+
+
+def test_a_distrust_cancels_the_follow_ups_that_the_worker_has_added_since_its_time(monkeypatch):
+    monkeypatch.setattr(distrust, "FOLLOW_UPS_MAX", 2)
+    queue = Queue()
+    for parent, node, names in (("a", "w7", ["old"]), ("b", "W7", ["x", "y", "z"]), ("c", "w1", ["other"])):
+        queue.done(ops.Add(new_item(parent, work_type=parent)))
+        spawn = tuple(new_item(name) for name in names)
+        queue.done(complete(grant(queue, node, parent), {}, spawn=spawn), step_ms=10)
+    restored(queue)
+    op = ops.DistrustNode("w7", queue.machine.wall_ms - 10)
+    assert [queue.done(op)["cancelled"] for _ in range(3)] == [2, 1, 0]
+    assert [item["work_id"] for item in queue.claim(max_items=9)] == ["old", "other"]
+
+
+def test_a_campaign_whose_games_are_all_excluded_waits_for_new_ones():
+    queue = Queue()
+    play(queue, 1, "w7")
+    create(queue, work_type="training", games=10, window=1, max_attempts=1)
+    queue.done(ops.DistrustNode("w7"))
+    item = grant(queue, "w1", "training")
+    queue.done(ops.Fail(item["work_id"], item["lease"]["token"], "no games", retryable=False))
+    assert queue.claim() == []
+    play(queue, 2)
+    assert files_of(queue, grant(queue, "w1", "training")) == [2]

@@ -7,6 +7,7 @@ results back. The worker is also drained, which everything that counts or places
 from __future__ import annotations
 
 from dataclasses import replace
+from heapq import nlargest
 from typing import Any
 
 from ringraft.state.cluster import commands as ops
@@ -21,6 +22,8 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import DistrustRecord, DrainedRecord, Item
 
 DISTRUSTS_MAX = 4096
+FOLLOW_UPS_MAX = 2000
+"""The most follow-ups that one command cancels."""
 WHY_CHARS_MAX = 200
 DRAINED_BY = "distrust"
 
@@ -63,8 +66,13 @@ def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> D
 
 
 def follow_ups_of(tables: ClusterTables, name: str, since_wall_ms: int) -> list[Item]:
-    """The unfinished items that a node (lower-case id) has added since that time, oldest first."""
-    return []
+    """The unfinished items that a node (lower-case id) has added since that time, newest first.
+
+    There are at most ``FOLLOW_UPS_MAX``. A repeated command cancels the next ones.
+    """
+    live = tables.indexes.follow_ups.get(name, {})
+    newest = (tables.items[work_id] for work_id in nlargest(FOLLOW_UPS_MAX, live, key=live.__getitem__))
+    return [item for item in newest if item.spec.created_wall_ms >= since_wall_ms]
 
 
 @decides(ops.TrustNode)

@@ -140,6 +140,8 @@ class Indexes:
         """loop id -> ids of its live items."""
         self.deciding_items: dict[tuple[str, str], dict[str, None]] = {}
         """(variant, experiment) -> ids of its live trainings and steps of plans."""
+        self.follow_ups: dict[str, dict[str, int]] = {}
+        """lower-case node id -> the ``seq`` of each live item that it added, by id."""
         self.kept_classes: dict[ClassKey, int] = {}
         """class -> number of campaigns that keep its fair-share record while it has no items."""
         self.rules: dict[str, dict[str, None]] = {}
@@ -163,6 +165,7 @@ class Indexes:
         yield from (of_class.shapes for of_class in self.classes.values())
         yield from (self.unique, self.groups, self.dependents, self.leases, self.model_generations)
         yield from self.campaign_items.values()
+        yield from self.follow_ups.values()
 
     # -- items -------------------------------------------------------------------------------------------------
 
@@ -285,6 +288,8 @@ class Indexes:
             self.unique[spec.new.unique_key] = spec.id
         if spec.minted is not None:
             self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
+        if spec.added_by:
+            self.follow_ups.setdefault(spec.added_by, {})[spec.id] = spec.seq
         if spec.id.startswith(LOOP_PREFIX):
             self.loop_items.setdefault(spec.id.partition(".")[0], {})[spec.id] = None
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
@@ -314,6 +319,10 @@ class Indexes:
             del self.campaign_items[spec.minted[0]][spec.id]
             if not self.campaign_items[spec.minted[0]]:
                 del self.campaign_items[spec.minted[0]]
+        if spec.added_by:
+            del self.follow_ups[spec.added_by][spec.id]
+            if not self.follow_ups[spec.added_by]:
+                del self.follow_ups[spec.added_by]
         if spec.id.startswith(LOOP_PREFIX):
             del self.loop_items[loop_id := spec.id.partition(".")[0]][spec.id]
             if not self.loop_items[loop_id]:

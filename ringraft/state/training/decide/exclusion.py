@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
+from ringraft.state.queue.records import Item
 from ringraft.state.training import commands as ops
+from ringraft.state.training.datasets import Window
 from ringraft.state.training.exclusions import excluding, including, rules_of
 from ringraft.state.training.records import Exclusion, ExclusionsRecord, Selection, TrainingTables
 
@@ -72,3 +75,12 @@ def with_rules(tables: TrainingTables, key: str, rules: Sequence[Exclusion]) -> 
         limit = f"{RULES_MAX} exclusions, and {BROAD_RULES_MAX} of generations or versions"
         return Rejected("queue_full", f"{key} can have {limit}: undo some with 'ringraft dataset include' first")
     return {("exclusions", key): ExclusionsRecord(key, tuple(rules)) if rules else None}
+
+
+def after_failure(tables: TrainingTables, item: Item) -> dict[RecordId, Any]:
+    """Make a campaign wait for new games if its training had only excluded ones. The next would fail at once too."""
+    new, minted = item.spec.new, item.spec.minted
+    if new.span is None or new.left_out is None or minted is None or Window(new.span, new.left_out).totals.items:
+        return {}
+    tally = tables.tallies.get(minted[0])
+    return {} if tally is None else {("tally", minted[0]): replace(tally, fresh=0, taken=0)}

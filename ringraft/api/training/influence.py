@@ -1,0 +1,81 @@
+"""Finds the models that a worker has had a part in, and the rollback that removes them."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ringraft.api.training import exclusions
+from ringraft.base.timeslice import yield_to_others
+from ringraft.responses.admin import ModelsOfNode
+from ringraft.state.model import Rejected
+from ringraft.state.records import GenerationRecord, Selection
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.exclusions import Filter, rules_of
+
+AT_ONCE: Final = 500
+"""Generations that are examined between two yields to the event loop."""
+
+
+async def models_of(tables: Tables, own: Selection) -> list[ModelsOfNode]:
+    """The generations that the selected worker trained, those that were trained on its games, and their descendants."""
+    played: dict[str, Sequence[int]] = {}
+    for key, dataset in list(tables.datasets.items()):
+        if found := array("q", [one async for one in exclusions.positions(tables, dataset, Filter([own]))]):
+            played[key] = found
+    affected: dict[str, dict[int, GenerationRecord]] = {}
+    # A parent is older than its child, also in another experiment.
+    for count, one in enumerate(sorted(tables.generations.values(), key=lambda one: one.wall_ms)):
+        is_child = one.parent in affected.get(one.parent_key or one.key, ())
+        if is_child or _has_trained(own, one) or _had_its_games(tables, own, one, played):
+            affected.setdefault(one.key, {})[one.number] = one
+        if count % AT_ONCE == 0:
+            await yield_to_others()
+    rows = (_row(tables, key, own, affected[key]) for key in sorted(affected))
+    return [row for row in rows if row is not None]
+
+
+def _has_trained(own: Selection, one: GenerationRecord) -> bool:
+    return one.node_id.lower() == own.node and one.wall_ms >= own.since_wall_ms
+
+
+def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played: Mapping[str, Sequence[int]]) -> bool:
+    if one.span is None:
+        return False
+    born, first, end = one.span[0], one.span[1][0], one.span[2][0]
+    variant = one.key.partition(SEPARATOR)[0]
+    # The window may be of another experiment's games.
+    keys = (key for key in (one.key, *played) if key.partition(SEPARATOR)[0] == variant and key in tables.datasets)
+    key = next((key for key in keys if tables.datasets[key].born == born), "")
+    positions = played.get(key, ())
+    count = bisect_left(positions, end) - bisect_left(positions, first)
+    if not count or one.left_out is None or one.left_out[0] < count:
+        return count > 0
+    distrust = tables.distrusts.get(own.node)
+    since = [rule.wall_ms for rule in rules_of(tables, key) if rule.selection == Selection(node=own.node)]
+    since += [distrust.wall_ms] if distrust is not None and distrust.since_wall_ms <= own.since_wall_ms else []
+    return not any(wall_ms <= one.wall_ms for wall_ms in since)
+
+
+def _row(tables: Tables, key: str, own: Selection, affected: Mapping[int, GenerationRecord]) -> ModelsOfNode | None:
+    """None if rollbacks have left all of them behind."""
+    numbers = sorted(number for number in affected if not generations.is_abandoned(tables, key, number))
+    if not numbers:
+        return None
+    earlier = (
+        number
+        for number in (generations.kept(tables, key) or generations.numbers(tables, key))[::-1]
+        if number < numbers[0] and not generations.is_abandoned(tables, key, number)
+    )
+    to = next((one for one in earlier if not isinstance(generations.to_go_on_from(tables, key, one), Rejected)), None)
+    return {
+        "dataset": key,
+        "generations": numbers,
+        "trained_on_it": [number for number in numbers if _has_trained(own, affected[number])],
+        "rollback_to": to,
+        "rollback": None if to is None else f"ringraft model rollback {key.replace(SEPARATOR, ' --name ')} --to {to}",
+    }
