@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any, Final
 
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted
 from ringraft.settings.tree import NotifySettings
+from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, LoopRecord, ShapeKey
 from ringraft.state.tables import Tables
@@ -18,6 +20,8 @@ from ringraft.state.waiting.unmet_demand import unmet_demands
 
 SETTLE_S: Final = 5.0
 """A loop whose last attempts are running may still fail, and is then told of only once."""
+RESTARTED_MAX: Final = 1000
+"""The most restarting items that one look reads."""
 RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
 
@@ -101,6 +105,21 @@ def paused_campaigns(tables: Tables) -> Iterator[Problem]:
             severity, notice = (WARNING, told) if has_failed else (INFO, None)
             cause, fix = f"campaign {name} is paused: {one.why}", f"to go on, run ringraft campaign resume {name}"
             yield Problem("campaign_paused", name, severity, cause, fix, "campaigns", since_ms, notice)
+
+
+def restarting_items(tables: Tables) -> Iterator[Problem]:
+    """The items that keep being released and start again from the same point."""
+    items = (tables.items[name] for name in islice(tables.indexes.restarted, RESTARTED_MAX))
+    found = [(count, item.spec.work_id) for item in items if (count := restarts.restarts_of(item))]
+    if found:
+        count, name = max(found)
+        others = f" (and {counted(len(found) - 1, 'more item')})" if len(found) > 1 else ""
+        cause = (
+            f"item {name}{others} was released {count} times in a row without a new checkpoint, and lost its work "
+            f"each time; it fails at {restarts.limit_of(tables.items[name.lower()])}"
+        )
+        notice = Notice("group_failed", f"Item {name} keeps starting again")
+        yield Problem("items_restarting", "", WARNING, cause, restarts.ADVICE, page_of("item", name), notice=notice)
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

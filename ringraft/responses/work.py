@@ -118,6 +118,7 @@ class WorkItem(TypedDict):
     runs_code: NotRequired[bool]
     waiting: NotRequired[str]
     attempts_given_back: NotRequired[int]
+    releases_without_progress: NotRequired[int]
     partial_artifacts: NotRequired[Any]
 
 

@@ -385,6 +385,7 @@ def check_indexes(tables: Tables) -> None:
         "loop_items",
         "follow_ups",
         "deciding_items",
+        "restarted",
         "state_holders",
         "live_of",
         "leased_of",

@@ -32,6 +32,7 @@ from ringraft.state.model import (
     NewItem,
     WorkState,
 )
+from ringraft.state.queue.decide.restarts import restarts_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.storage.item_codec import unpack_untouched
 from ringraft.state.records import Checkpoint, Cost, Item, Save, member_on, needs_code
@@ -134,8 +135,9 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         shown["partial_artifacts"] = unpacked(one.partial_artifacts)
     if one.wait is not None and one.waiting:
         shown["waiting"] = one.waiting
-    if spec.retries is not None and spec.retries.given_back:
-        shown["attempts_given_back"] = spec.retries.given_back
+    if spec.retries is not None:
+        counts = {"attempts_given_back": spec.retries.given_back, "releases_without_progress": restarts_of(one)}
+        shown |= {name: count for name, count in counts.items() if count}
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:

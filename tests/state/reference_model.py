@@ -35,7 +35,7 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.queue.decide import preempt
+from ringraft.state.queue.decide import preempt, restarts
 from ringraft.state.records import CampaignOrder, VoterRecord
 
 VENDOR_WORDS = {"nvidia", "geforce", "amd", "radeon", "tesla", "quadro", "instinct", "intel", "apple"}
@@ -102,6 +102,10 @@ class Item:
     failed_log_ms: int = 0
     check_log_ms: int = 0
     idle_checks: int = 0
+    started_log_ms: int = 0
+    lost_runs_ms: list[int] = field(default_factory=list)
+    """The length of each run that was released since the item last named new files."""
+    released_with: Any = None
 
     @property
     def queue_class(self) -> tuple[str, str, str]:
@@ -1015,7 +1019,7 @@ class NaiveQueue:
         if item.state is not WorkState.ASSIGNED:
             raise Refused("wrong_state")
         item.state = WorkState.RUNNING
-        item.started_wall_ms = self.wall_ms
+        item.started_wall_ms, item.started_log_ms = self.wall_ms, self.log_ms
         if item.new.timeout_ms is not None:
             grant.timeout_log_ms = self.log_ms + item.new.timeout_ms
         return Done({"status": "running"})
@@ -1027,6 +1031,7 @@ class NaiveQueue:
         if found is not None:
             low, high = found
             self._note(low, "preempted")
+            assert not self._has_restarted_too_often(low), "a preemption fails no item"
             self._free(low, "preempted")
             self.reservations[op.node_id] = (high, self.log_ms + preempt.RESERVATION_MS)
             for one in leases:
@@ -1041,6 +1046,7 @@ class NaiveQueue:
         if node is None or not margin or node_id in self.reservations:
             return None
         running = [item for item in renewed if item.state is WorkState.RUNNING]
+        running = [item for item in running if restarts_of(item) + 1 < restarts.RESTARTS_MAX]
         capabilities = msgpack.unpackb(node.capabilities)
         first: dict[Any, Item] = {}
         for item in sorted(self.items.values(), key=lambda item: (-item.priority, item.seq)):
@@ -1144,9 +1150,20 @@ class NaiveQueue:
             if not item.is_leased:
                 raise Refused("wrong_state")
             self._note(item, "released")
-            self._free(item, "released")
+            if item.state is WorkState.RUNNING and self._has_restarted_too_often(item):
+                self._finish(item, WorkState.FAILED, ("release", op.token))
+                grant.ended = "released"
+            else:
+                self._free(item, "released")
             grant.answers["release"] = Done({"status": "released"})
         return grant.answers["release"]
+
+    def _has_restarted_too_often(self, item: Item) -> bool:
+        """Count the release of a running item."""
+        has_progress, item.released_with = files_of(item) != item.released_with, files_of(item)
+        item.lost_runs_ms = runs = [] if has_progress else [*item.lost_runs_ms, self.log_ms - item.started_log_ms]
+        is_long = sum(runs) >= restarts.LOST_MS_MIN
+        return len(runs) >= (restarts.RESTARTS_MAX if is_long else restarts.SHORT_RESTARTS_MAX)
 
     # -- endings of a lease and of an item -----------------------------------------------------------------------
 
@@ -1236,6 +1253,7 @@ class NaiveQueue:
                 raise Refused("conflict")
         for item in back:
             item.attempt, item.failed_on, item.avoided = 0, [], set()
+            item.lost_runs_ms, item.released_with = [], None
             if item.grant:
                 item.grant.ended = "retried"  # A late result is no longer accepted.
             item.backoff_until_log_ms = 0
@@ -1315,6 +1333,15 @@ OPEN = ("ACTIVE", "PAUSED")
 
 def class_of(one: Campaign) -> tuple[str, str, str]:
     return (one.order.work_type, one.order.class_key, "")
+
+
+def files_of(item: Item) -> Any:
+    given = msgpack.unpackb(item.progress or b"\xc0")
+    return given["files"] if isinstance(given, dict) else None
+
+
+def restarts_of(item: Item) -> int:
+    return len(item.lost_runs_ms) if files_of(item) == item.released_with else 0
 
 
 def lower(names: Iterable[str]) -> list[str]:

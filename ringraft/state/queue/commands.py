@@ -141,7 +141,10 @@ class Fail(Op):
 
 @command("release")
 class Release(Op):
-    """Return an item to the queue without using an attempt. Result: ``{status: released}``."""
+    """Return an item to the queue without using an attempt. Result: ``{status: released}``.
+
+    It fails instead at the limit of ``decide.restarts``.
+    """
 
     work_id: str
     token: int

@@ -103,7 +103,7 @@ KeyId = tuple[str, str]
 
 @record
 class Retries:
-    """What an item's failed attempts mean for its next ones. A manual retry clears it."""
+    """What an item's failed and released attempts mean for its next ones. A manual retry clears it."""
 
     failures: tuple[tuple[str, int, bool], ...] = ()
     """(lower-case node id, entry index, whether it used an attempt) of the newest failures."""
@@ -118,6 +118,11 @@ class Retries:
     """The number of attempts that did not count."""
     free_token: int = 0
     """The token of the newest lease that was lost without using an attempt."""
+    restarts: Annotated[int, Since(8)] = 0
+    lost_ms: Annotated[int, Since(8)] = 0
+    """The releases in a row without progress, and the run time that they have lost."""
+    resume_point: Annotated[bytes, Since(8)] = b""
+    """``restarts.resume_point`` at the newest release."""
 
 
 @record
@@ -212,7 +217,7 @@ class End(Compact, frozen=True):
     wall_ms: int
     retire_log_ms: int
     verb: str = ""
-    """``complete`` or ``fail`` if a worker's call made it final, ``record`` if it was added as final, else empty."""
+    """The worker's call that made it final, such as ``complete``; ``record`` if it was added as final; else empty."""
     token: int | None = None
     result: bytes | None = None
     artifacts: bytes | None = None

@@ -3,12 +3,14 @@
 import msgpack
 import pytest
 
+from ringraft.problems.work import restarting_items
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS
-from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS
+from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS, preemptible
 from ringraft.state.queue.storage.item_codec import item_from_list, pack_item
 from tests.state.support import Queue, code, new_item
+from tests.wording import Naming
 
 CPU = msgpack.packb({"cpus": 1})
 
@@ -124,3 +126,58 @@ def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last():
     assert not queue.machine.tables.item("a").is_ready, "the other member hears of it at its next renewal"
     queue.done(save(second.token, 4), SAVE_DELAY_MS)
     assert queue.machine.tables.item("a").is_ready
+
+
+def restart(queue, token, run_ms, *, after_release=()):
+    """Release the running item after ``run_ms``, and start it again. Returns its new token; None if it has failed."""
+    for _ in range(run_ms // 5000):
+        queue.done(ops.Renew("n1", (ops.LeaseRef("a", token, None),)), 5000)
+    for op in (ops.Release("a", token), *after_release):
+        queue.done(op)
+    if queue.item("a")["state"] == "FAILED":
+        return None
+    token = queue.claim()[0]["lease"]["token"]
+    queue.done(ops.Start("a", token))
+    return token
+
+
+@pytest.mark.parametrize(("run_ms", "limit"), [(65_000, 10), (30_000, 20), (0, 100)])
+@pytest.mark.parametrize("saves_the_same", [False, True])
+def test_releases_without_progress_become_a_problem_and_then_fail_the_item(run_ms, limit, saves_the_same):
+    queue, token = running()
+    tables = queue.machine.tables
+    if saves_the_same:
+        queue.done(save(token))
+        token = restart(queue, token, run_ms)
+    for count in range(1, limit):
+        token = restart(queue, token, run_ms)
+        if saves_the_same:
+            queue.done(save(token))
+        assert queue.item("a")["releases_without_progress"] == count
+        causes = [one.cause for one in restarting_items(tables)]
+        assert causes == [Naming("item a", f"{count} times", f"fails at {limit}")] * (count >= 3)
+    assert restart(queue, token, run_ms) is None
+    assert queue.item("a")["error"] == Naming(f"{limit} times", "checkpoint") and not list(restarting_items(tables))
+    assert queue.done(ops.Release("a", token)) == {"status": "released"}
+    queue.done(ops.Retry("a"))
+    assert "releases_without_progress" not in queue.item("a")
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_an_item_that_saves_new_checkpoints_is_released_any_number_of_times(is_late):
+    queue, token = running()
+    for _ in range(8):
+        token = restart(queue, token, 65_000)
+    for serial in range(1, 15):
+        if not is_late:
+            queue.done(save(token, serial))
+        token = restart(queue, token, 65_000, after_release=[save(token, serial)] * is_late)
+        assert token is not None and not list(restarting_items(queue.machine.tables))
+
+
+def test_an_item_whose_next_release_could_fail_it_is_not_preempted():
+    queue, token = running()
+    queue.done(save(token))
+    for count in range(10):
+        token = restart(queue, token, 0)
+        assert bool(preemptible([queue.machine.tables.item("a")])) == (count < 9)

@@ -36,7 +36,7 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.queue.decide import failing_workers, preempt
+from ringraft.state.queue.decide import failing_workers, preempt, restarts
 from ringraft.state.queue.scheduling import suspension
 from ringraft.state.records import CampaignOrder, VoterRecord
 from ringraft.state.waiting.explain import pending_by_reason
@@ -479,6 +479,18 @@ class QueueBesideModel(RuleBasedStateMachine):
     def release(self, pick: int, holder: Any, shift: int, held_back: bool, step_ms: int) -> None:
         self.send(ops.Release(*self.grant(pick, holder, shift)), None, held_back, step_ms)
 
+    @rule(node_id=node_ids, saves=st.lists(mostly(False, True), min_size=2, max_size=4), step_ms=steps_ms)
+    def keep_losing_a_machine(self, node_id: str, saves: list[bool], step_ms: int) -> None:
+        """Start work and release it several times, with or without new checkpoints."""
+        for does_save in saves:
+            known = len(self.grants)
+            self.work(node_id, 1, True, 0)
+            for work_id, token, _ in self.grants[known:]:
+                if does_save:
+                    progress = msgpack.packb({"files": [f"{self.index}"]})
+                    self.send(ops.Renew(node_id, (ops.LeaseRef(work_id, token, progress),)))
+                self.send(ops.Release(work_id, token), step_ms=step_ms)
+
     @rule(work_id=work_ids, pick=st.none() | few, key=keys, held_back=is_held_back)
     def cancel(self, work_id: str, pick: int | None, key: Any, held_back: bool) -> None:
         self.send(ops.Cancel(work_id=self.known_item(work_id, pick)), key, held_back)
@@ -797,6 +809,13 @@ class QueueBesideModel(RuleBasedStateMachine):
 def preempt_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let items preempt at once, because the leases in this test are shorter than ``PREEMPT_AFTER_MS``."""
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
+
+
+@pytest.fixture(autouse=True)
+def few_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a short history reach both limits of releases without progress."""
+    for name, value in (("RESTARTS_MAX", 2), ("LOST_MS_MIN", 1000), ("SHORT_RESTARTS_MAX", 3)):
+        monkeypatch.setattr(restarts, name, value)
 
 
 @pytest.fixture(autouse=True)

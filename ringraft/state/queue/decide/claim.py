@@ -10,7 +10,8 @@ from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CH
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import gang, preempt
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
-from ringraft.state.queue.decide.item import check_token, item_event_data, lease_event_data, requeued, wrong_state
+from ringraft.state.queue.decide.item import check_token, failed_event, item_event_data, lease_event_data, wrong_state
+from ringraft.state.queue.decide.restarts import released
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import NOTHING, Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import Grant, Item, KeyRecord, ShapeKey
@@ -362,9 +363,7 @@ def release(tables: QueueTables, op: ops.Release, at: EntryContext) -> Decision 
         return Decision(Done({"status": "released"}))
     if not item.is_leased:
         return wrong_state(item, "only an active lease can be released")
-    back = with_gang_delay(tables, requeued(item, at, tables.limits, "released"), at)
-    return Decision(
-        Done({"status": "released"}),
-        {item.spec.id: back},
-        (("WORK_RELEASED", lease_event_data(item.spec, item.grant)),),
-    )
+    back = with_gang_delay(tables, released(tables, item, at, "released"), at)
+    data = lease_event_data(item.spec, item.grant)
+    event = failed_event(tables, back, data | {"attempt": back.attempt}) if back.is_final else ("WORK_RELEASED", data)
+    return Decision(Done({"status": "released"}), {item.spec.id: back}, (event,))

@@ -30,7 +30,8 @@ from ringraft.state.queue.decide.gang import (
     open_gang_reservation,
     withdraw,
 )
-from ringraft.state.queue.decide.item import lease_event_data, requeued
+from ringraft.state.queue.decide.item import lease_event_data
+from ringraft.state.queue.decide.restarts import may_restart, released
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
@@ -74,7 +75,8 @@ def has_checkpoint(item: Item) -> bool:
 def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     """The running items that have a checkpoint, lowest priority first; gangs after single-worker items."""
     running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
-    running = [one for one in running if not one.has_exited]  # Stopping one of these would make no room.
+    # Stopping one that has exited would make no room.
+    running = [one for one in running if not one.has_exited and may_restart(one)]
     return sorted(running, key=lambda one: (one.priority, size_of(one.spec.shape), -one.spec.seq))
 
 
@@ -209,7 +211,7 @@ def _plan_preemption(
 def _preempted(tables: QueueTables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
     """Change a renewal so that it preempts ``lowest`` in favour of ``waiting``."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
-    back = with_save_delay(requeued(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
+    back = with_save_delay(released(tables, lowest, at, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
     answers = [
         {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == lowest.spec.id else one
         for one in renewal.outcome.value["leases"]

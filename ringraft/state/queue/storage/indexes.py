@@ -29,6 +29,9 @@ from ringraft.state.queue.records import (
 from ringraft.state.queue.storage.groups import GroupCounts
 from ringraft.state.queue.storage.items import Items
 
+RESTARTS_WARNED = 3
+"""Fewer releases without progress may be bad luck."""
+
 READY = "Ready"
 NOT_BEFORE = "NotBefore"
 RETRY_BACKOFF = "RetryBackoff"
@@ -142,6 +145,8 @@ class Indexes:
         """(variant, experiment) -> ids of its live trainings and steps of plans."""
         self.follow_ups: dict[str, dict[str, int]] = {}
         """lower-case node id -> the ``seq`` of each live item that it added, by id."""
+        self.restarted: dict[str, None] = {}
+        """The ids of the live items that were released ``RESTARTS_WARNED`` times in a row without progress."""
         self.kept_classes: dict[ClassKey, int] = {}
         """class -> number of campaigns that keep its fair-share record while it has no items."""
         self.rules: dict[str, dict[str, None]] = {}
@@ -294,6 +299,8 @@ class Indexes:
             self.loop_items.setdefault(spec.id.partition(".")[0], {})[spec.id] = None
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
             self.deciding_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
+        if spec.retries is not None and spec.retries.restarts >= RESTARTS_WARNED:
+            self.restarted[spec.id] = None
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
@@ -331,6 +338,8 @@ class Indexes:
             del self.deciding_items[key := (spec.new.class_key, spec.new.experiment)][spec.id]
             if not self.deciding_items[key]:
                 del self.deciding_items[key]
+        if spec.retries is not None:
+            self.restarted.pop(spec.id, None)
         for name in spec.dependencies:
             waiting = self.dependents[name]
             del waiting[bisect_left(waiting, (spec.seq, spec.id))]
