@@ -8,6 +8,7 @@ import functools
 import hashlib
 import json
 import shlex
+import string
 import zlib
 from collections.abc import Mapping, Sequence
 from importlib.resources import files
@@ -80,7 +81,7 @@ def _as_flag(value: object) -> str:
 
 @functools.cache
 def _stub_source() -> str:
-    """Return ``stub.py`` without comments, docstrings and the annotations of functions."""
+    """Return ``stub.py`` without comments, docstrings, annotations and long names."""
     tree = ast.parse(files("ringraft.release").joinpath("stub.py").read_text("utf-8"))
     # These imports serve only the annotations.
     tree.body = [one for one in tree.body if not isinstance(one, ast.ImportFrom)]
@@ -92,4 +93,16 @@ def _stub_source() -> str:
             node.returns = None
         if isinstance(node, ast.arg):
             node.annotation = None
-    return ast.unparse(tree).replace("    ", "\t")
+    _shorten_names(tree)
+    return ast.unparse(tree).replace("    ", "\t").replace("\n\n", "\n")
+
+
+def _shorten_names(tree: ast.Module) -> None:
+    """Give a letter to each name that the stub binds, except ``main``. It passes no argument of its own by name."""
+    fields = {ast.Name: "id", ast.arg: "arg", ast.FunctionDef: "name", ast.ClassDef: "name", ast.ExceptHandler: "name"}
+    named = [(node, fields[type(node)]) for node in ast.walk(tree) if type(node) in fields]
+    bound = {getattr(*one) for one in named if not isinstance(getattr(one[0], "ctx", None), ast.Load)} - {"main", None}
+    letters = (first + second for first in ("", "_") for second in string.ascii_letters)
+    short = dict(zip(sorted(bound), letters, strict=False))
+    for node, field in named:
+        setattr(node, field, short.get(getattr(node, field), getattr(node, field)))

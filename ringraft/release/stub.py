@@ -29,7 +29,9 @@ TIMEOUT_S = 20
 """The longest silence of a voter, while connecting and during a download."""
 PAUSE_MAX_S = 30
 ANSWER_BYTES_MAX = 1 << 20
-END_TRIES = 5
+END_PAUSE_MAX_S = 600
+PYTHON_VARIABLE = "RR_PYTHON"
+"""Gives this Python to the command that ends the machine."""
 END_S = 120
 """The time limit of one run of the command that ends the machine."""
 
@@ -91,12 +93,14 @@ def download(address: str, line: dict[str, Any]) -> bytes:
 
 
 def end_machine(command: str | None) -> None:
-    """Run the command that gives the machine back, until it succeeds."""
-    for number in range(END_TRIES if command else 0):
-        pause(number * PAUSE_MAX_S)
+    """Run the command that gives the machine back, until it succeeds. A machine whose line has exited still bills."""
+    os.environ[PYTHON_VARIABLE], pause_s = sys.executable, 0
+    while command:
+        pause(pause_s)
+        pause_s = min(pause_s + PAUSE_MAX_S, END_PAUSE_MAX_S)
         say("ending this machine")
         try:
-            subprocess.run(["sh", "-c", str(command)], timeout=END_S, check=True)
+            subprocess.run(["sh", "-c", command], timeout=END_S, check=True)
             return
         except (OSError, subprocess.SubprocessError):
             say("the command that ends this machine failed")

@@ -216,6 +216,7 @@ def test_a_worker_follows_an_upgrade_and_ends_its_machine_when_the_cluster_is_lo
     assert cluster.item(work_id)["state"] == "RUNNING"
     cluster.post("n1", "/work/cancel", {"work_id": work_id}).ok()
     assert machine.ready(2)["node_id"] == first["node_id"]
+    eventually(lambda: old not in machine.releases(), 2 * SLOW_S)
     (new,) = machine.releases()
     assert new != old and "IS_NEW" in next(new.glob("venv/lib/*/*/ringraft/__init__.py")).read_text()
 

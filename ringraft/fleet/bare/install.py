@@ -74,10 +74,11 @@ class Releases:
         except OSError as error:
             raise Refused("install", f"cannot install into {self._here.releases}: {error}") from None
 
-    def newest(self) -> Installed | None:
-        """Return the release that was installed last for this Python."""
+    def newest(self, *, but: str = "") -> Installed | None:
+        """Return the release that was installed last for this Python, other than ``but``."""
         with self._lock():
             notes = sorted(self._here.releases.glob(f"*-{PLATFORM}/release.json"), key=os.path.getmtime)
+            notes = [note for note in notes if note.parent.name != f"{but}-{PLATFORM}"]
             return _held(notes[-1].parent) if notes and _python(notes[-1].parent).exists() else None
 
     def remove_unused(self) -> None:

@@ -26,7 +26,10 @@ REFUSALS_MAX = 3
 RESTART_MAX_S = 60.0
 """The longest pause before a crashed worker starts again. A worker that ran for this long starts again at once."""
 REINSTALL_S = 1800.0
-"""The pause after a new release could not be installed."""
+"""The pause after a new release could not be installed or started."""
+TRIAL_S = 60.0
+"""The earlier release is kept until a worker of the new one has run for this long."""
+TRIAL_CRASHES_MAX = 3
 LOST_STOP_S = 120.0
 """The time that a worker gets to stop when its cluster is lost."""
 
@@ -60,6 +63,8 @@ class Supervisor:
         self._install_after_s = 0.0
         self._worker: subprocess.Popen[bytes] | None = None
         self._next: Installed | None = None
+        self._earlier: Installed | None = None
+        """The release to go back to, while the current one is on trial."""
 
     def first_release(self, prepare: Callable[[Offer], None]) -> Installed:
         """Install the cluster's release, and wait for the cluster if needed. Raises Refused, Lost."""
@@ -99,18 +104,29 @@ class Supervisor:
 
     def run(self, current: Installed) -> None:
         """Run the worker until it stops on request. Raises Refused if it refuses to start, and Lost."""
-        restart_s = 0.0
+        restart_s, crashes = 0.0, 0
+        with contextlib.suppress(OSError):
+            self._earlier = self._releases.newest(but=current.release)
         while True:
             if self._next is not None:
-                current.hold.close()
-                current, self._next = self._next, None
-            with contextlib.suppress(OSError):
-                self._releases.remove_unused()
+                if self._earlier is None:
+                    self._earlier = current
+                else:
+                    current.hold.close()
+                current, self._next, crashes = self._next, None, 0
+            self._remove_unused()
             begun_s = time.monotonic()
             code = self._run_once(current)
             reason = self._reason()
             if code == 0:
                 return
+            crashes += code is not None
+            if self._earlier is not None and (code == EXIT_REFUSED or crashes >= TRIAL_CRASHES_MAX):
+                say(f"the worker of {current.release} does not start; going back to {self._earlier.release}")
+                current.hold.close()
+                current, self._earlier = self._earlier, None
+                self._install_after_s = time.monotonic() + REINSTALL_S
+                continue
             if code == EXIT_REFUSED:
                 raise Refused("worker", "the worker refuses to run" + (f": {reason}" if reason else "; see its log"))
             if code is not None:
@@ -119,6 +135,10 @@ class Supervisor:
                 say(f"the worker {how}; starting it again in {restart_s:g} s")
                 pause(restart_s)
                 self._poll(current)
+
+    def _remove_unused(self) -> None:
+        with contextlib.suppress(OSError):
+            self._releases.remove_unused()
 
     def _reason(self) -> str:
         """Wait until the output of the worker that has exited is passed on, and return its last message."""
@@ -138,8 +158,12 @@ class Supervisor:
             raise Refused("worker", f"{current.python} cannot be started: {error.strerror}") from None
         self._last_words = None if self._worker.stderr is None else LastWords(self._worker.stderr)
         interval_s = min(POLL_S, (self._lost_after_s or POLL_S * 4) / 4)
-        poll_s = time.monotonic() + interval_s
+        poll_s, proven_s = time.monotonic() + interval_s, time.monotonic() + TRIAL_S
         while (code := self._exit_code()) is None:
+            if self._earlier is not None and time.monotonic() >= proven_s:
+                self._earlier.hold.close()
+                self._earlier = None
+                self._remove_unused()
             pause(TICK_S)
             if time.monotonic() >= poll_s:
                 if self._poll(current):
