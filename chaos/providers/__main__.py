@@ -19,7 +19,7 @@ from chaos.providers.server import stand_in
 @click.command()
 @click.argument("provider", type=click.Choice(["vast", "runpod"]))
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="The port on 127.0.0.1. Default: a free one.")
-@click.option("--fault-rate", type=click.FloatRange(0, 1), default=0.0, help="The share of requests that fail.")
+@click.option("--fault-rate", type=click.FloatRange(0, 1), default=0.0, help="The share of failing calls and hosts.")
 @click.option("--list-delay-s", type=click.FloatRange(0), default=0.0, help="How late a new machine is listed.")
 @click.option("--lose-after-s", type=click.FloatRange(1), help="Take each machine away at this age.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON lines.")

@@ -14,11 +14,11 @@ import subprocess
 import sys
 import time
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -64,9 +64,21 @@ class Fault(StrEnum):
     REDIRECT = "redirect"
     IGNORE = "ignore"
     """A deletion is acknowledged and not done."""
+    FAILURE_AFTER = "failure_after"
+    """The answer is 200 with ``{"success": false}``."""
 
 
-RANDOM_FAULTS = (Fault.BAD_GATEWAY, Fault.BAD_GATEWAY_AFTER, Fault.DROP_AFTER, Fault.RATE_LIMIT)
+RANDOM_FAULTS = (Fault.BAD_GATEWAY, Fault.BAD_GATEWAY_AFTER, Fault.DROP_AFTER, Fault.RATE_LIMIT, Fault.FAILURE_AFTER)
+SPELL_S = 60
+"""How long a host's heartbeat stays away."""
+
+
+class Asked(NamedTuple):
+    """A request, and the id in its path."""
+
+    query: Mapping[str, str]
+    body: Any
+    id: int
 
 
 @dataclass
@@ -83,18 +95,21 @@ class Rental:
     image: str = ""
     host: int = 0
     is_stopped: bool = False
+    failure: str = ""
+    """Why its container does not start."""
     key: str = field(default_factory=lambda: secrets.token_hex(16))
     """The key with which it may delete itself."""
-    made_s: float = field(default_factory=time.monotonic)
+    made_s: float = 0.0
+    ended_s: float | None = None
     process: subprocess.Popen[bytes] | None = None
 
 
 class Market:
     """One account at a provider. A test may change the attributes at any time."""
 
-    def __init__(self, directory: Path | None) -> None:
+    def __init__(self, directory: Path | None, now_s: Callable[[], float] = time.monotonic) -> None:
         """Each machine gets a folder in ``directory``. Without one, machines run nothing."""
-        self.directory = directory
+        self.directory, self.now_s = directory, now_s
         self.key = f"{STAND_IN_KEY_PREFIX}-{secrets.token_hex(16)}"
         self.user_id: int | None = secrets.randbelow(10**6)
         """None if the key may not read its user."""
@@ -109,7 +124,18 @@ class Market:
         self.surcharge = 0.0
         """What a new machine is billed above its offer."""
         self.is_sold_out = False
+        self.credit = 1000.0
+        self.hosts = 12
+        """Vast.ai's, for each model and number of GPUs."""
+        self.traits: dict[str, set[int]] = {"taken": set(), "broken": set(), "silent": set()}
+        """The hosts that someone else has rented, that cannot start a container, and that send no heartbeat."""
+        self.keeps_pace = False
+        """Whether Vast.ai's times between two creates or deletions are enforced. With faults they always are."""
+        self.takes_own_key = False
+        """Whether RunPod's REST API lets a pod delete itself."""
+        self.rows_searched = 0
         self.fault_rate = 0.0
+        """The share of the requests that fail, and of the hosts with each trait."""
         self.random = random.Random(0)
         self.environment: dict[str, str] = {}
         """More variables of every machine."""
@@ -125,9 +151,14 @@ class Market:
             return self._faults[call].popleft()
         return self.random.choice(RANDOM_FAULTS) if self.random.random() < self.fault_rate else None
 
+    def has(self, trait: str, host: int) -> bool:
+        spell = self.now_s() // SPELL_S if trait == "silent" else 0
+        is_drawn = self.fault_rate > 0 and random.Random(f"{trait} {host} {spell}").random() < self.fault_rate
+        return is_drawn or host in self.traits[trait]
+
     def rent(self, label: str, model: Model = MODELS[1], gpu_count: int = 1, price: float = 0.3) -> Rental:
         """Add a machine that runs nothing yet."""
-        rental = Rental(next(self._ids), label, model, gpu_count, price + self.surcharge)
+        rental = Rental(next(self._ids), label, model, gpu_count, price + self.surcharge, made_s=self.now_s())
         self.rentals[rental.id] = rental
         self.history.append(rental)
         self.peak = max(self.peak, len(self.rentals))
@@ -150,7 +181,7 @@ class Market:
             )  # fmt: skip
 
     def listed(self) -> list[Rental]:
-        return [one for one in list(self.rentals.values()) if time.monotonic() - one.made_s >= self.list_delay_s]
+        return [one for one in list(self.rentals.values()) if self.now_s() - one.made_s >= self.list_delay_s]
 
     def stop(self, rental: Rental) -> None:
         """Stop a machine without warning, as when it is outbid. It stays in the list."""
@@ -169,7 +200,8 @@ class Market:
 
     def remove(self, rental: Rental) -> None:
         """Delete a machine, or lose it."""
-        self.rentals.pop(rental.id, None)
+        if self.rentals.pop(rental.id, None) is not None:
+            rental.ended_s = self.now_s()
         self.stop(rental)
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from http import HTTPStatus
 from typing import Any
 
 from aiohttp import web
 
-from chaos.providers.market import MODELS, Market, Model, Rental
+from chaos.providers.market import MODELS, Asked, Market, Model, Rental
 
 CLOUD_FACTORS = {"secure": 1.3, "community": 1.0}
 GPUS_MAX = 8
@@ -22,11 +23,12 @@ class RunPodRoutes:
     def __init__(self, market: Market) -> None:
         self.market = market
         self.routes = [
-            ("offers", web.get("/v2/catalog/gpus", self.catalog)),
-            ("bill", web.get("/v2/billing/pods", self.bill)),
-            ("create", web.post("/v2/pods", self.create)),
-            ("list", web.get("/v2/pods", self.pods)),
-            ("delete", web.delete(r"/v2/pods/{id:\d+}", self.delete)),
+            ("offers", "GET", "/v2/catalog/gpus", self.catalog),
+            ("bill", "GET", "/v2/billing/pods", self.bill),
+            ("create", "POST", "/v2/pods", self.create),
+            ("list", "GET", "/v2/pods", self.pods),
+            ("delete", "DELETE", "/v2/pods/{id}", self.delete),
+            ("terminate", "POST", "/graphql", self.terminate),
         ]
 
     def refusal(self, call: str, status: int, text: str) -> web.Response:
@@ -34,10 +36,15 @@ class RunPodRoutes:
         headers = {"Retry-After": "2"} if status == 429 else {}
         return web.json_response(body, status=status, headers=headers, content_type="application/problem+json")
 
+    def objection(self, call: str, key: str) -> web.Response | None:
+        """The refusal of a request with a valid key."""
+        is_refused = call == "delete" and key != self.market.key and not self.market.takes_own_key
+        return self.refusal(call, 403, "this key may not use the REST API") if is_refused else None
+
     def deleted(self) -> web.Response:
         return web.Response(status=204)
 
-    async def catalog(self, request: web.Request) -> web.Response:
+    def catalog(self, request: Asked) -> web.Response:
         cuda = tuple(map(int, request.query.get("minCudaVersion", "0").split(".")))
         stock = "NONE" if self.market.is_sold_out or cuda > CUDA else "HIGH"
         gpus = [
@@ -52,8 +59,8 @@ class RunPodRoutes:
         ]  # fmt: skip
         return web.json_response({"gpus": gpus})
 
-    async def create(self, request: web.Request) -> web.Response:
-        body = await request.json()
+    def create(self, request: Asked) -> web.Response:
+        body = request.body
         model = next((model for model in MODELS if model.driver_name == body["gpu"]["id"]), None)
         if model is None or self.market.is_sold_out:
             return self.refusal("create", 400, "no machine has this GPU free")
@@ -61,6 +68,9 @@ class RunPodRoutes:
         price = count * self._price(model, body.get("cloud", "SECURE").lower())
         rental = self.market.rent(body["name"], model, count, price)
         rental.disk_gb, rental.image = body.get("disk", 20), body["image"]
+        if self.market.has("broken", rental.id):
+            rental.failure = "the container cannot be created"
+            return web.json_response(_pod(rental) | {"status": "PROVISIONING"}, status=201)
         text = body.get("args", "")
         given = json.loads(text) if text.startswith("{") else {"cmd": shlex.split(text)}
         # Like many images, this one has an entrypoint that ignores its arguments.
@@ -68,10 +78,21 @@ class RunPodRoutes:
         self.market.boot(rental, words, {"RUNPOD_POD_ID": str(rental.id), "RUNPOD_API_KEY": rental.key})
         return web.json_response(_pod(rental) | {"status": "PROVISIONING"}, status=201)
 
-    async def pods(self, request: web.Request) -> web.Response:
-        return web.json_response({"pods": [_pod(rental) for rental in self.market.listed()]})
+    def pods(self, request: Asked) -> web.Response:
+        later = [one for one in self.market.listed() if one.id > int(request.query.get("cursor", 0))]
+        page = later[: self.market.page_size]
+        cursor = str(page[-1].id) if len(later) > len(page) else None
+        pagination = {"nextCursor": cursor, "hasNextPage": cursor is not None}
+        return web.json_response({"pods": [_pod(rental) for rental in page], "pagination": pagination})
 
-    async def bill(self, request: web.Request) -> web.Response:
+    def terminate(self, request: Asked) -> web.Response:
+        found = re.fullmatch(r'mutation ?\{podTerminate\(input:\{podId:"(\d+)"\}\)\}', request.body["query"])
+        if found is None or (rental := self.market.rentals.get(int(found[1]))) is None:
+            return web.json_response({"errors": [{"message": "no such pod"}], "data": None})
+        self.market.remove(rental)
+        return web.json_response({"data": {"podTerminate": None}})
+
+    def bill(self, request: Asked) -> web.Response:
         span = {"startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-02T00:00:00Z"}
         records = [span | _amounts(one.price) | {"podId": str(one.id)} for one in list(self.market.history)]
         counts = {"recordCount": len(records), "uniquePodCount": len(records)}
@@ -79,8 +100,8 @@ class RunPodRoutes:
         metadata = {"query": span | {"bucketSize": "day"}, "totals": totals, **counts}
         return web.json_response({"records": records, "metadata": metadata})
 
-    async def delete(self, request: web.Request) -> web.Response:
-        rental = self.market.rentals.get(int(request.match_info["id"]))
+    def delete(self, request: Asked) -> web.Response:
+        rental = self.market.rentals.get(request.id)
         if rental is None:
             return self.refusal("delete", 404, "no such pod")
         self.market.remove(rental)
@@ -95,8 +116,10 @@ def _amounts(dollars: float) -> dict[str, Any]:
 
 
 def _pod(rental: Rental) -> dict[str, Any]:
+    """A pod on a broken host never leaves STARTING, and the API gives no reason."""
+    status = "EXITED" if rental.is_stopped else "STARTING" if rental.failure else "RUNNING"
     return {
-        "id": str(rental.id), "name": rental.label, "status": "EXITED" if rental.is_stopped else "RUNNING",
+        "id": str(rental.id), "name": rental.label, "status": status,
         "cost": 0.0 if rental.is_stopped else rental.price, "disk": int(rental.disk_gb), "image": rental.image,
         "gpu": {"id": rental.model.driver_name, "count": rental.gpu_count}, "actions": ["terminate"], "args": "",
         "mounts": {}, "ports": [], "env": {}, "registry": None, "cloud": "SECURE", "dataCenterId": None,

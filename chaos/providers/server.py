@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import threading
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -12,9 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from aiohttp import web
-from aiohttp.typedefs import Handler
 
-from chaos.providers.market import Fault, Market
+from chaos.providers.market import Asked, Fault, Market
 from chaos.providers.runpod import RunPodRoutes
 from chaos.providers.vast import VastRoutes
 
@@ -42,7 +42,6 @@ class StandIn:
         self.url = ""
         self.exchanges: list[Exchange] = []
         self._api = VastRoutes(market) if provider == "vast" else RunPodRoutes(market)
-        self._calls = {route.handler: call for call, route in self._api.routes}
 
     @property
     def flags(self) -> list[str]:
@@ -54,50 +53,68 @@ class StandIn:
         return sum(exchange.call == call for exchange in self.exchanges)
 
     async def listen(self, port: int) -> web.AppRunner:
-        app = web.Application(middlewares=[self._serve])
-        app.add_routes(route for _, route in self._api.routes)
+        app = web.Application()
+        app.router.add_route("*", "/{path:.*}", self._serve)
         runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", port).start()
         self.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         return runner
 
-    @web.middleware
-    async def _serve(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        call, resource = self._calls.get(request.match_info.handler, "other"), request.match_info.route.resource
-        route = resource.canonical if resource else request.path
-        exchange = Exchange(
-            call, request.method, route, dict(request.query), json.loads(await request.read() or "null")
-        )
+    async def _serve(self, request: web.Request) -> web.Response:
+        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        body = json.loads(await request.read() or "null")
+        answer = await self.answer(request.method, request.path, request.query, body, key)
+        if answer is None and request.transport is not None:
+            request.transport.close()
+        return web.Response(status=502) if answer is None else answer
+
+    async def answer(
+        self, method: str, path: str, query: Mapping[str, str], body: Any, key: str
+    ) -> web.Response | None:
+        """Handle a request; None closes the connection. A test on virtual time calls this in place of a socket."""
+        route = re.sub(r"(?<=/)\d+(?=/?$)", "{id}", path)
+        routes = {(verb, pattern): (call, handler) for call, verb, pattern, handler in self._api.routes}
+        call, handler = routes.get((method, route), ("other", None))
+        exchange = Exchange(call, method, route, dict(query), body)
         self.exchanges = [*self.exchanges[-EXCHANGES_MAX:], exchange]
-        if not self._is_allowed(request, call):
-            answer: web.StreamResponse = self._api.refusal(call, 401, "the key is not valid")
+        if handler is None:
+            is_near = (method, f"{route}/") in routes
+            return web.Response(status=308, headers={"Location": f"{path}/"}) if is_near else web.Response(status=404)
+        asked = Asked(query, body, int(path.rstrip("/").rpartition("/")[2]) if route != path else 0)
+        if not self._is_allowed(call, asked, key):
+            answer = self._api.refusal(call, 401, "the key is not valid")
+        elif (objection := self._api.objection(call, key)) is not None:
+            answer = objection
         elif (fault := self.market.next_fault(call)) is None:
-            answer = await handler(request)
+            answer = handler(asked)
         elif fault in (Fault.RATE_LIMIT, Fault.NO_CREDIT):
             status, text = (429, "too many requests") if fault is Fault.RATE_LIMIT else (402, "insufficient balance")
             answer = self._api.refusal(call, status, text)
         else:
             if fault.endswith("_after"):
-                await handler(request)
-            return await self._spoilt(request, fault)
-        assert isinstance(answer, web.Response)
+                handler(asked)
+            return await self._spoilt(fault)
         exchange.status, exchange.answer = answer.status, json.loads(answer.text or "null")
         return answer
 
-    def _is_allowed(self, request: web.Request, call: str) -> bool:
-        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        own = self.market.rentals.get(int(request.match_info["id"])) if call == "delete" else None
-        return key == self.market.key or (own is not None and key == own.key)
+    def _is_allowed(self, call: str, asked: Asked, key: str) -> bool:
+        """A machine's own key can only end that machine."""
+        own = next((one.id for one in list(self.market.rentals.values()) if one.key == key), None)
+        if call == "terminate" and own is not None:
+            return f'"{own}"' in asked.body["query"]
+        return key == self.market.key or (call == "delete" and own == asked.id)
 
-    async def _spoilt(self, request: web.Request, fault: Fault) -> web.Response:
+    async def _spoilt(self, fault: Fault) -> web.Response | None:
         match fault:
             case Fault.HANG | Fault.HANG_AFTER:
                 await asyncio.Event().wait()
-            case Fault.DROP_AFTER if request.transport is not None:
-                request.transport.close()
+            case Fault.DROP_AFTER:
+                return None
             case Fault.EMPTY_AFTER:
                 return web.json_response({})
+            case Fault.FAILURE_AFTER:
+                return web.json_response({"success": False})
             case Fault.REDIRECT:
                 return web.Response(status=307, headers={"Location": f"{self.url}/elsewhere"})
             case Fault.IGNORE:

@@ -5,33 +5,43 @@ from __future__ import annotations
 import itertools
 import json
 import operator
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
 from aiohttp import web
 
-from chaos.providers.market import MODELS, Market, Rental
+from chaos.providers.market import MODELS, Asked, Market, Rental
 
-HOSTS = 12
-"""For each model and number of GPUs. Each is dearer than the one before, and the first has an old driver."""
+ROWS_PER_DAY, ROWS_MAX, DAY_S = 20_000, 512, 86_400
+INTERVALS_S = {"create": 4.5, "delete": 3.0}
+NO_CONTAINER = "Error response from daemon: failed to create task for container: OCI runtime create failed"
+NO_IMAGE = "Error response from daemon: manifest for {} not found: manifest unknown"
 STORAGE_COST = 0.18
 OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
     "eq": operator.eq, "gte": operator.ge, "lte": operator.le, "in": lambda value, values: value in values,
+    "notin": lambda value, values: value not in values,
 }  # fmt: skip
 
 
 class VastRoutes:
-    """An offer is one whole host, and its id is the host's."""
+    """An offer is one whole host, and its id is the host's.
+
+    Each host of a model is dearer than the one before, and the first has an old driver. The tag ``missing`` names an
+    image that does not exist.
+    """
 
     def __init__(self, market: Market) -> None:
         self.market = market
+        self._last_s: dict[str, float] = {}
+        self._rows_by_day: Counter[float] = Counter()
         self.routes = [
-            ("user", web.get("/api/v0/users/current", self.user)),
-            ("names", web.get("/api/v0/gpu_names/unique/", self.names)),
-            ("offers", web.post("/api/v0/bundles/", self.offers)),
-            ("create", web.put(r"/api/v0/asks/{id:\d+}/", self.create)),
-            ("list", web.get("/api/v1/instances/", self.instances)),
-            ("delete", web.delete(r"/api/v0/instances/{id:\d+}/", self.delete)),
+            ("user", "GET", "/api/v0/users/current/", self.user),
+            ("names", "GET", "/api/v0/gpu_names/unique/", self.names),
+            ("offers", "POST", "/api/v0/bundles/", self.offers),
+            ("create", "PUT", "/api/v0/asks/{id}/", self.create),
+            ("list", "GET", "/api/v1/instances/", self.instances),
+            ("delete", "DELETE", "/api/v0/instances/{id}/", self.delete),
         ]
 
     def refusal(self, call: str, status: int, text: str) -> web.Response:
@@ -44,19 +54,35 @@ class VastRoutes:
             status, text = 400, "insufficient_credit: the account lacks credit"
         return web.json_response({"success": False, "error": "invalid_args", "msg": text}, status=status)
 
+    def objection(self, call: str, key: str) -> web.Response | None:
+        """The refusal of a request with a valid key."""
+        market, now_s = self.market, self.market.now_s()
+        if call in INTERVALS_S and key == market.key and (market.keeps_pace or market.fault_rate):
+            if now_s - self._last_s.get(call, -DAY_S) < INTERVALS_S[call]:
+                return self.refusal(call, 429, "")
+            self._last_s[call] = now_s
+        return None
+
     def deleted(self) -> web.Response:
         return web.json_response({"success": True})
 
-    async def user(self, request: web.Request) -> web.Response:
+    def user(self, request: Asked) -> web.Response:
         if self.market.user_id is None:
             return self.refusal("user", 401, "the key lacks a permission")
-        return web.json_response({"id": self.market.user_id})
+        return web.json_response({"id": self.market.user_id, "balance": 0, "credit": self.market.credit})
 
-    async def names(self, request: web.Request) -> web.Response:
+    def names(self, request: Asked) -> web.Response:
         return web.json_response({"gpu_names": [model.vast_name for model in MODELS]})
 
-    async def offers(self, request: web.Request) -> web.Response:
-        search = await request.json()
+    def offers(self, request: Asked) -> web.Response:
+        search, (day, passed_s) = request.body, divmod(self.market.now_s(), DAY_S)
+        if self._rows_by_day[day] >= ROWS_PER_DAY:
+            body = {"error": "search_quota_exceeded", "msg": "no rows are left for today", "remaining": 0}
+            return web.json_response(body, status=429, headers={"Retry-After": str(round(DAY_S - passed_s))})
+        # It is not known whether the rows that are asked for count, or those that are returned. This is the worse.
+        rows = min(search.get("limit", 64), ROWS_MAX)
+        self._rows_by_day[day] += rows
+        self.market.rows_searched += rows
         found = [
             offer
             for offer in self._offers(search.get("allocated_storage", 8))
@@ -68,46 +94,59 @@ class VastRoutes:
             )
         ]
         found.sort(key=lambda offer: offer["dph_total"])
-        return web.json_response({"offers": found[: search.get("limit", 64)]})
+        return web.json_response({"offers": found[:rows]})
 
-    async def create(self, request: web.Request) -> web.Response:
-        body, ask_id = await request.json(), int(request.match_info["id"])
+    def create(self, request: Asked) -> web.Response:
+        body, ask_id = request.body, request.id
         offer = next((offer for offer in self._offers(0) if offer["id"] == ask_id), None)
         if offer is None:
             return self.refusal("create", 404, f"error 404/3603: no_such_ask {ask_id} is not available")
+        if ask_id in self._held():
+            return self.refusal("create", 400, "GPU conflict: these GPUs are rented")
+        if self.market.has("taken", ask_id):
+            return self.refusal("create", 410, f"no_such_ask {ask_id} is no longer available")
         if len(body.get("onstart", "")) > 4048:
             return self.refusal("create", 400, "onstart is too long")
         model = next(model for model in MODELS if model.vast_name == offer["gpu_name"])
         rental = self.market.rent(body.get("label", ""), model, offer["num_gpus"], body.get("price", offer["dph_base"]))
         rental.host, rental.disk_gb, rental.image = ask_id, body.get("disk", 8), body["image"]
         rental.is_stopped = body.get("price", offer["min_bid"]) < offer["min_bid"]
+        if rental.image.endswith(":missing"):
+            rental.failure = NO_IMAGE.format(rental.image)
+        elif self.market.has("broken", ask_id):
+            rental.failure = NO_CONTAINER
         # The type args keeps the image's entrypoint.
-        if not rental.is_stopped and body.get("runtype", "ssh") != "args":
+        if not rental.is_stopped and not rental.failure and body.get("runtype", "ssh") != "args":
             variables = {"CONTAINER_ID": str(rental.id), "CONTAINER_API_KEY": rental.key}
             self.market.boot(rental, ["bash", "-c", body.get("onstart", "")], variables)
         return web.json_response({"success": not rental.is_stopped, "new_contract": rental.id})
 
-    async def instances(self, request: web.Request) -> web.Response:
+    def instances(self, request: Asked) -> web.Response:
         listed = self.market.listed()
         later = [one for one in listed if one.id > int(request.query.get("after_token", 0))]
         page = later[: min(int(request.query.get("limit", 25)), self.market.page_size)]
         columns = json.loads(request.query.get("select_cols", "[]"))
-        rows = [{name: row.get(name) for name in columns or row} for row in map(_instance, page)]
+        rows = [{name: row.get(name) for name in columns or row} for row in map(self._instance, page)]
         token = str(page[-1].id) if len(later) > len(page) else None
         counts = {"instances_found": len(page), "total_instances": len(listed)}
         return web.json_response({"success": True, **counts, "next_token": token, "instances": rows})
 
-    async def delete(self, request: web.Request) -> web.Response:
-        rental = self.market.rentals.get(int(request.match_info["id"]))
+    def delete(self, request: Asked) -> web.Response:
+        rental = self.market.rentals.get(request.id)
         if rental is None:
             return web.json_response({"success": False, "error": "not_found", "msg": "Instance not found"}, status=404)
         self.market.remove(rental)
         return self.deleted()
 
+    def _held(self) -> set[int]:
+        return {rental.host for rental in list(self.market.rentals.values())}
+
     def _offers(self, disk_gb: float) -> list[dict[str, Any]]:
-        taken = {rental.host for rental in list(self.market.rentals.values())}
+        """Those that are rented stay listed."""
         offers = []
-        for host, (model, count, rank) in enumerate(itertools.product(MODELS, (1, 2, 4), range(HOSTS)), 100):
+        for host, (model, count, rank) in enumerate(
+            itertools.product(MODELS, (1, 2, 4), range(self.market.hosts)), 100
+        ):
             price = round(self.market.price_factor * count * model.price * (1 + rank / 50), 6)
             offer = {
                 "id": host, "machine_id": host, "gpu_name": model.vast_name, "num_gpus": count,
@@ -117,17 +156,17 @@ class VastRoutes:
                 "cuda_max_good": 13.0 if rank else 12.2, "reliability": 0.99, "duration": 30 * 86400.0,
                 "verified": True, "rentable": True, "rented": False, "geolocation": "this machine",
             }  # fmt: skip
-            offers += [] if host in taken or self.market.is_sold_out else [offer]
+            offers += [] if self.market.is_sold_out else [offer]
         return offers
 
-
-def _instance(rental: Rental) -> dict[str, Any]:
-    return {
-        "id": rental.id,
-        "label": rental.label or None,
-        "actual_status": "exited" if rental.is_stopped else "running",
-        "intended_status": "stopped" if rental.is_stopped else "running",
-        "status_msg": None,
-        "machine_id": rental.host,
-        "dph_total": rental.price + STORAGE_COST * rental.disk_gb / 720,
-    }
+    def _instance(self, rental: Rental) -> dict[str, Any]:
+        status = "exited" if rental.is_stopped else "loading" if rental.failure else "running"
+        return {
+            "id": rental.id,
+            "label": rental.label or None,
+            "actual_status": "unknown" if self.market.has("silent", rental.host) else status,
+            "intended_status": "stopped" if rental.is_stopped else "running",
+            "status_msg": rental.failure or None,
+            "machine_id": rental.host,
+            "dph_total": rental.price + STORAGE_COST * rental.disk_gb / 720,
+        }

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
@@ -22,34 +23,36 @@ from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.membership.base import Member, MemberState, health_faults
-from ringraft.pools import accounts, growth, lifecycle, status
+from ringraft.pools import accounts, growth, lifecycle, pacing, status
 from ringraft.pools.accounts import Listing
 from ringraft.pools.demand import Peak, RunTimes
 from ringraft.pools.document import micros, pool_of
 from ringraft.pools.growth import Growth, Market, Rental, Verdict
 from ringraft.pools.lifecycle import SEND_MS, Eviction, Observed
-from ringraft.pools.providers.base import Account, Cause, Made, NotMade, Offer, Provider, ProviderError
+from ringraft.pools.pacing import Poll
+from ringraft.pools.providers.base import Account, Cause, Made, NotMade, Pace, Phase, Provider, ProviderError, Search
 from ringraft.pools.providers.spec import Spec
 from ringraft.pools.start import start_of, unreachable
 from ringraft.pools.status import PoolProblem
 from ringraft.pools.waiting import Activity, Waiting, campaign_shapes, survey
 from ringraft.state.commands import MoveMachine, NoteHome, NoteMachine, Op, RentMachine
 from ringraft.state.model import Applied, Done, Rejected
-from ringraft.state.pools.machines import DELETING, MICROS, REFUSED, label_prefix, machines_of
-from ringraft.state.records import MachineRecord, PoolRecord, ShapeKey
+from ringraft.state.pools.machines import DELETING, MICROS, REFUSED, STARTING, label_prefix, machines_of
+from ringraft.state.records import ACTIVE, MachineRecord, PoolOrder, PoolRecord, ShapeKey
 
 log = logging.getLogger(__name__)
 
 EVERY_S: Final = 1.0
-LIST_MS_MIN, LIST_MS_MAX = 2000, 20_000
-"""A site is listed the more often, the more recently one of its machines has changed."""
-OFFERS_MS: Final = 8000
-"""The time between two searches for offers at one site. Vast.ai allows ten a minute."""
 DELETE_MS_MIN, DELETE_MS_MAX = 4000, 60_000
 DELETES_MAX: Final = 4
 """Deletions under way at one site."""
 LASTING_MS: Final = 60_000
 """A provider's outage, or a lack of offers, becomes a problem after this time."""
+FAILING_MS: Final = 600_000
+"""So do requests or starts that keep failing after this time, in which a machine on a good host has usually worked."""
+VAIN: Final = ("no_offer", "unfit", "provider")
+TRYING: Final = ("", "asking", "starting", "backing_off")
+"""The codes of verdicts: of a pool that finds nothing to rent, and of one that is at it."""
 SET_BACK_MS: Final = 10_000
 """When the clock is set back by more than this, the leader forgets the times that it has noted."""
 BILL_MS: Final = 60_000
@@ -59,31 +62,13 @@ MOVED_MS: Final = 20_000
 
 
 @dataclass(slots=True)
-class _Poll:
-    """The status of a call that is repeated."""
-
-    is_running: bool = False
-    ended_ms: int | None = None
-    error: ProviderError | None = None
-    failures: int = 0
-    failing_since_ms: int = 0
-
-    def is_due(self, now_ms: int, every_ms: float) -> bool:
-        if self.error is not None:
-            every_ms = max(every_ms, min(DELETE_MS_MAX, 500 << min(self.failures, 10)), 1000 * self.error.retry_after_s)
-        return not self.is_running and (self.ended_ms is None or not 0 <= now_ms - self.ended_ms < every_ms)
-
-    def end(self, now_ms: int, error: ProviderError | None) -> None:
-        self.failing_since_ms = self.failing_since_ms if self.failures else now_ms
-        self.is_running, self.ended_ms, self.error = False, now_ms, error
-        self.failures = 0 if error is None else self.failures + 1
-
-
-@dataclass(slots=True)
 class _Site:
-    poll: _Poll = field(default_factory=_Poll)
+    pace: Pace
+    poll: Poll = field(default_factory=Poll)
     listings: list[Listing] = field(default_factory=list)
+    quota: pacing.Quota = field(default_factory=pacing.Quota)
     create_after_ms: float = 0
+    delete_after_ms: float = 0
     billed_ms: int | None = None
 
 
@@ -94,11 +79,32 @@ class _Watch:
     revision: int
     since_ms: int
     peak: Peak
-    poll: _Poll = field(default_factory=_Poll)
-    offers: list[Offer] | None = None
+    poll: Poll = field(default_factory=Poll)
+    shelf: pacing.Shelf = field(default_factory=pacing.Shelf)
     growth: Growth | None = None
-    verdict_since_ms: int = 0
     wanted_ms: int = 0
+    vain_since_ms: int | None = None
+    """Since when it has looked for a machine and got none."""
+    failing_since_ms: int | None = None
+    """Since when its last ``FAILURES_MAX`` requests or starts have failed."""
+    refusal: Cause | None = None
+    """Why the provider refused its last request."""
+
+    @property
+    def code(self) -> str:
+        return "" if self.growth is None or self.growth.verdict is None else self.growth.verdict.code
+
+    def vain_ms(self, now_ms: int) -> int:
+        return 0 if self.vain_since_ms is None else now_ms - self.vain_since_ms
+
+    def note(self, record: PoolRecord, decided: Growth, now_ms: int) -> None:
+        self.growth, self.wanted_ms = decided, now_ms if decided.is_wanted else self.wanted_ms
+        if self.code in VAIN:
+            self.vain_since_ms = self.vain_since_ms or now_ms
+        elif self.code not in TRYING:
+            self.vain_since_ms = None
+        is_failing = record.failed_requests + record.failed_starts >= growth.FAILURES_MAX
+        self.failing_since_ms = (self.failing_since_ms or now_ms) if is_failing else None
 
 
 @dataclass(slots=True)
@@ -112,7 +118,7 @@ class _Term:
     pools: dict[str, _Watch] = field(default_factory=dict)
     campaigns: dict[ShapeKey, tuple[float, int]] = field(default_factory=dict)
     unwell: dict[str, tuple[str, int]] = field(default_factory=dict)
-    deletions: dict[str, _Poll] = field(default_factory=dict)
+    deletions: dict[str, Poll] = field(default_factory=dict)
     released_ms: dict[str, int] = field(default_factory=dict)
     creating: dict[str, str] = field(default_factory=dict)
     """The site of each request that is under way, by node id."""
@@ -220,11 +226,17 @@ class Pools(Duty):
 
     def _observe(self, term: _Term) -> list[Waiting]:
         tables, now_ms = self._tables, self._clock.wall_ms()
-        term.sites = {one.order.site: term.sites.get(one.order.site) or _Site() for one in tables.pools.values()}
+        term.sites = {
+            one.order.site: term.sites.get(one.order.site) or _Site(self._provider(one.order).pace)
+            for one in tables.pools.values()
+        }
         term.pools = {name: one for name, one in term.pools.items() if name in tables.pools}
         for name, record in tables.pools.items():
             if name not in term.pools or term.pools[name].revision != record.revision:
                 term.pools[name] = _Watch(record.revision, now_ms, Peak(now_ms / 1000), wanted_ms=now_ms)
+                # Whoever has changed or resumed the pool may also have mended the access.
+                if (poll := term.sites[record.order.site].poll).error is not None:
+                    poll.ended_ms = None
         faults = health_faults(self._members())
         term.unwell = {name: (text, term.unwell.get(name, ("", now_ms))[1]) for name, text in faults.items()}
         term.deletions = {name: one for name, one in term.deletions.items() if name in tables.machines}
@@ -232,8 +244,13 @@ class Pools(Duty):
         term.unknown = {name: why for name, why in term.unknown.items() if name in tables.machines}
         for name, site in term.sites.items():
             pools = [one for one in tables.pools.values() if one.order.site == name]
-            changes = [at_ms for one in pools for at_ms in (term.pools[one.name].since_ms, *self._changes_ms(one))]
-            if site.poll.is_due(now_ms, min(LIST_MS_MAX, max(LIST_MS_MIN, (now_ms - max(changes)) / 5))):
+            changes = [at_ms for one in pools for at_ms in self._changes_ms(one)]
+            every_ms = 1000 * site.pace.empty_list_s
+            if changes or site.poll.error is not None:
+                changes += [site.poll.failing_since_ms] if site.poll.error else []
+                changes += [term.pools[one.name].since_ms for one in pools]
+                every_ms = pacing.list_ms(site.pace, now_ms - max(changes))
+            if site.poll.is_due(now_ms, every_ms):
                 self._call(site.poll, self._list(site, pools[0]))
         return self._survey(term)
 
@@ -267,33 +284,33 @@ class Pools(Duty):
     async def _list(self, site: _Site, record: PoolRecord) -> None:
         now_ms = self._clock.wall_ms()
         reads_bill = site.billed_ms is None or not 0 <= now_ms - site.billed_ms < BILL_MS
-        listing = await self.listing(record, reads_bill=reads_bill)
-        site.billed_ms = now_ms if reads_bill and self.uncovered(record, listing) else site.billed_ms
+        listing = await self.listing(record.order, reads_bill=reads_bill)
+        site.billed_ms = now_ms if reads_bill and self.uncovered(record.order, listing) else site.billed_ms
         site.listings = [*site.listings[-1:], listing]
 
-    async def listing(self, record: PoolRecord, *, reads_bill: bool = True) -> Listing:
+    async def listing(self, order: PoolOrder, *, reads_bill: bool = True) -> Listing:
         """List the pool's site as this voter sees it, and find out whose list that is. Raises ProviderError."""
         begun_ms = self._clock.wall_ms()
-        provider, account = await self._provider(record).identified()
+        provider, account = await self._provider(order).identified()
         listing = Listing(begun_ms, await provider.machines(label_prefix(self._tables)), account)
-        records = list(accounts.records_at(self._tables, record.order.site))
+        records = list(accounts.records_at(self._tables, order.site))
         if any(listing.entry_of(one) and not listing.covers(one) for one in records):
             # Slurm's commands cannot be held to one Slurm, and a wrong proof would last.
             if set(account).isdisjoint((await provider.identified())[1]):
                 raise ProviderError(Cause.UNAVAILABLE, "the account changed during the list")
         listing.prove(records)
-        if reads_bill and self.uncovered(record, listing):
+        if reads_bill and self.uncovered(order, listing):
             with suppress(ProviderError):
                 listing.prove(records, await provider.billed())
         return listing
 
-    def uncovered(self, record: PoolRecord, listing: Listing) -> int:
+    def uncovered(self, order: PoolOrder, listing: Listing) -> int:
         """How many machines at the pool's site may be of another account than ``listing``."""
-        pools = {name for name, one in self._tables.pools.items() if one.order.site == record.order.site}
+        pools = {name for name, one in self._tables.pools.items() if one.order.site == order.site}
         return sum(one.pool in pools and not listing.covers(one) for one in self._tables.machines.values())
 
-    async def _search(self, watch: _Watch, provider: Provider) -> None:
-        watch.offers = await provider.offers()
+    async def _search(self, watch: _Watch, provider: Provider, search: Search) -> None:
+        watch.shelf.offers = await provider.offers(search)
 
     # Giving back.
 
@@ -303,23 +320,29 @@ class Pools(Duty):
             tables.pools[one.pool].order.site for one in self._deleting() if self._is_under_way(term, one)
         )
         # Those that have waited longest go first, so that deletions which hang cannot take every turn.
-        for machine in sorted(self._deleting(), key=lambda one: term.deletions.get(one.node_id, _Poll()).ended_ms or 0):
+        for machine in sorted(self._deleting(), key=lambda one: term.deletions.get(one.node_id, Poll()).ended_ms or 0):
             record = tables.pools[machine.pool]
-            site, poll = term.sites.get(record.order.site), term.deletions.setdefault(machine.node_id, _Poll())
+            site, poll = term.sites.get(record.order.site), term.deletions.setdefault(machine.node_id, Poll())
             if site is None or not (site.listings or site.poll.error) or running[record.order.site] >= DELETES_MAX:
                 continue
-            # The id of a machine that is gone may be another's by now.
-            is_gone = machine.is_listed and site.poll.error is None and site.listings[-1].entry_of(machine) is None
+            wait_ms = max(0, site.delete_after_ms - now_ms)
             every_ms = min(DELETE_MS_MAX, max(DELETE_MS_MIN, (now_ms - machine.changed_wall_ms) / 2))
-            if not is_gone and poll.is_due(now_ms, every_ms):
+            if wait_ms <= 1000 * EVERY_S and poll.is_due(now_ms, every_ms) and _needs_deletion(site, machine, poll):
                 running[record.order.site] += 1
-                self._call(poll, self._delete_one(record, machine))
+                site.delete_after_ms = now_ms + wait_ms + 1000 * site.pace.delete_s
+                self._call(poll, self._delete_one(site, record, machine, wait_ms))
 
-    async def _delete_one(self, record: PoolRecord, machine: MachineRecord) -> None:
-        provider, account = await self._provider(record).identified()
+    async def _delete_one(self, site: _Site, record: PoolRecord, machine: MachineRecord, wait_ms: float) -> None:
+        await asyncio.sleep(wait_ms / 1000)
+        provider, account = await self._provider(record.order).identified()
         if not accounts.is_of(machine, account):
             raise ProviderError(Cause.KEY, accounts.doubt(pool_of(record.order).spec.provider, 1))
-        await provider.delete(machine.machine_id)
+        try:
+            await provider.delete(machine.machine_id)
+        except ProviderError as error:
+            if error.cause is Cause.RATE_LIMIT:
+                site.delete_after_ms = self._clock.wall_ms() + min(DELETE_MS_MAX, 1000 * error.retry_after_s)
+            raise
 
     def _deleting(self) -> Iterator[MachineRecord]:
         return (one for one in self._tables.machines.values() if one.state == DELETING and one.machine_id)
@@ -335,38 +358,58 @@ class Pools(Duty):
         markets = {name: self._market(term, record) for name, record in tables.pools.items()}
         for name, decided in growth.decide(tables, waiting, markets, now_ms).items():
             record, watch, site = tables.pools[name], term.pools[name], term.sites.get(tables.pools[name].order.site)
-            if watch.growth is None or _code(watch.growth.verdict) != _code(decided.verdict):
-                watch.verdict_since_ms = now_ms
-            watch.growth, watch.wanted_ms = decided, now_ms if decided.is_wanted else watch.wanted_ms
-            if site is None or watch.revision != record.revision:
+            watch.note(record, decided, now_ms)
+            if site is None or watch.revision != record.revision or self._searches(term, record, decided):
                 continue
-            if (decided.needs_offers or watch.poll.error) and watch.poll.is_due(now_ms, self._search_ms(term, record)):
-                self._call(watch.poll, self._search(watch, self._provider(record)))
             is_free = now_ms >= site.create_after_ms and not term.outcomes
             if decided.rental is not None and is_free and record.order.site not in term.creating.values():
                 node_id = f"{name}-{secrets.token_hex(4)}"
                 term.creating[node_id] = record.order.site
                 self._spawn(self._rent(term, record, node_id, decided.rental))
 
-    def _search_ms(self, term: _Term, record: PoolRecord) -> float:
-        """A search that keeps failing or finding nothing is repeated less often."""
+    def _searches(self, term: _Term, record: PoolRecord, decided: Growth) -> bool:
+        """Fetch offers if they are missing, old or of no use. True while that is under way."""
+        site, watch, now_ms = term.sites[record.order.site], term.pools[record.name], self._clock.wall_ms()
+        # However slow the rounds are, the first one after a search finds its offers fresh.
+        shelf, is_old = watch.shelf, term.round_ms - (watch.poll.ended_ms or 0) >= pacing.FRESH_MS
+        is_vain = watch.poll.error is not None or (decided.needs_offers and watch.code in VAIN)
+        is_needed = is_vain or (decided.needs_offers and shelf.offers is None) or (decided.rental and is_old)
+        if is_needed and not watch.poll.is_running and not self._search_wait_ms(term, record, is_vain=is_vain):
+            avoided, held = growth.avoided_by(record, now_ms), growth.held_offers(self._tables)
+            search = shelf.next_search(avoided, held, is_vain=is_vain)
+            site.quota.use(site.pace, search.rows, now_ms)
+            self._call(watch.poll, self._search(watch, self._provider(record.order), search))
+        elif is_old and not decided.needs_offers:
+            shelf.offers = None
+        return watch.poll.is_running
+
+    def _search_wait_ms(self, term: _Term, record: PoolRecord, *, is_vain: bool) -> float:
+        site, watch, now_ms = term.sites[record.order.site], term.pools[record.name], self._clock.wall_ms()
         sharing = sum(one.order.site == record.order.site for one in self._tables.pools.values())
-        watch = term.pools[record.name]
-        is_vain = watch.growth is not None and _code(watch.growth.verdict) in ("no_offer", "unfit", "provider")
-        vain_ms = self._clock.wall_ms() - watch.verdict_since_ms if is_vain else 0
-        return max(OFFERS_MS * sharing, min(LASTING_MS, vain_ms / 5))
+        every_ms = pacing.search_ms(site.pace, sharing, watch.vain_ms(now_ms) if is_vain else 0)
+        return max(watch.poll.wait_ms(now_ms, every_ms), site.quota.wait_ms(now_ms, is_vain=is_vain))
 
     def _market(self, term: _Term, record: PoolRecord) -> Market:
-        site, watch = term.sites.get(record.order.site) or _Site(), term.pools[record.name]
+        site, watch = term.sites.get(record.order.site), term.pools[record.name]
+        if site is None:
+            return Market()
         if (error := site.poll.error or watch.poll.error) is not None:
             return Market((), self.text_of(error))
+        if not site.listings:
+            return Market()
         provider = pool_of(record.order).spec.provider
-        if site.listings and (count := self.uncovered(record, site.listings[-1])):
+        if count := self.uncovered(record.order, site.listings[-1]):
             return Market((), f"on voter {self._node_id}: {accounts.doubt(provider, count)}")
-        if site.listings and provider not in self._stand_ins and (why := unreachable(provider, self.join_target())):
+        if why := self.unreachable(provider):
             return Market((), why)
-        age_ms = self._clock.wall_ms() - (watch.poll.ended_ms or 0)
-        return Market(watch.offers if site.listings and age_ms < LASTING_MS + self._search_ms(term, record) else None)
+        wait_ms = site.quota.wait_ms(self._clock.wall_ms(), is_vain=False)
+        if wait_ms and watch.shelf.offers is None and not watch.poll.is_running:
+            return Market((), wait=f"it searches again in {_seconds(wait_ms)}, to keep {provider}'s daily quota")
+        return Market(watch.shelf.offers)
+
+    def unreachable(self, provider: str) -> str:
+        """Why the provider's machines could never join; empty if they might."""
+        return "" if provider in self._stand_ins else unreachable(provider, self.join_target())
 
     async def _rent(self, term: _Term, record: PoolRecord, node_id: str, rental: Rental) -> None:
         try:
@@ -401,17 +444,19 @@ class Pools(Duty):
             avoided = tuple(name for name, until in record.avoided if until > now_ms and not record.failed_requests)
             start = start_of(pool_of(record.order), token, offer.price_per_hour, provider.end_command, avoided)
         except ValueError as fault:
-            return lifecycle.refusal(record, node_id, offer, ProviderError(Cause.REQUEST, str(fault)))
+            return lifecycle.refusal(self._tables, record, node_id, offer, ProviderError(Cause.REQUEST, str(fault)))
         if self._clock.monotonic_ms() - begun_ms > SEND_MS:
             return not_sent
         outcome = await provider.create(offer, label.value["label"], start)
-        site.create_after_ms = self._clock.wall_ms() + 1000 * provider.create_interval_s
+        site.create_after_ms = self._clock.wall_ms() + 1000 * site.pace.create_s
+        watch.refusal = outcome.error.cause if isinstance(outcome, NotMade) else None
         if isinstance(outcome, NotMade):
             error = ProviderError(outcome.error.cause, self.text_of(outcome.error), outcome.error.retry_after_s)
-            return lifecycle.refusal(record, node_id, offer, error)
-        if offer.host and watch.offers is not None:
-            watch.offers = [one for one in watch.offers if one.id != offer.id]
+            return lifecycle.refusal(self._tables, record, node_id, offer, error)
+        if offer.host and watch.shelf.offers is not None:
+            watch.shelf.offers = [one for one in watch.shelf.offers if one.id != offer.id]
         if isinstance(outcome, Made):
+            watch.vain_since_ms = None
             return NoteMachine(node_id, outcome.id, micros(outcome.price_per_hour))
         log.warning("the request for %s got no clear answer action=pool_unknown fault=%s", node_id, outcome.error)
         term.unknown[node_id] = f"the provider's list will tell whether it was made: {outcome.error}"
@@ -420,18 +465,18 @@ class Pools(Duty):
     async def _listed_access(self, site: _Site, record: PoolRecord) -> tuple[Provider, Account] | None:
         """The provider, if it is still the account of the last list. Otherwise renting waits for a new list."""
         with suppress(ProviderError):
-            provider, account = await self._provider(record).identified()
+            provider, account = await self._provider(record.order).identified()
             if not site.listings[-1].proven.isdisjoint(account):
                 return provider, account
-        site.poll.ended_ms, site.create_after_ms = None, self._clock.wall_ms() + OFFERS_MS
+        site.poll.ended_ms, site.create_after_ms = None, self._clock.wall_ms() + pacing.SEARCH_MS_MIN
         return None
 
     # Calls and commands.
 
-    def _provider(self, record: PoolRecord) -> Provider:
-        return self.provider_of(pool_of(record.order).spec)
+    def _provider(self, order: PoolOrder) -> Provider:
+        return self.provider_of(pool_of(order).spec)
 
-    def _call(self, poll: _Poll, call: Coroutine[Any, Any, None]) -> None:
+    def _call(self, poll: Poll, call: Coroutine[Any, Any, None]) -> None:
         async def run() -> None:
             error: ProviderError | None = ProviderError(Cause.UNAVAILABLE, "the call failed; see the leader's log")
             try:
@@ -513,6 +558,24 @@ class Pools(Duty):
                     found += self._provider_problems(term, record)
         return found
 
+    def problems_and_waits(self) -> Iterator[PoolProblem]:
+        """The problems, and what each pool waits for until that has lasted long enough to be one."""
+        yield from (problems := self.problems())
+        term, told = self._term, {one.pool for one in problems if one.code in status.LASTING_WAITS}
+        for name, record in sorted(self._tables.pools.items()):
+            if term is None or name in told or name not in term.pools or record.order.site not in term.sites:
+                continue
+            if (verdict := self.verdict(record)) is None or verdict.code not in status.WAITS:
+                continue
+            detail, watch = f"pool {name} waits: {verdict.detail}", term.pools[name]
+            if verdict.code == "no_offer" or watch.poll.error is not None:
+                detail += f"; it searches again in {_seconds(self._search_wait_ms(term, record, is_vain=True))}"
+            elif verdict.code in ("queued", "starting"):
+                notes = self.notes(record)
+                starting = (one.node_id for one in machines_of(self._tables, name) if one.state in STARTING)
+                detail += next((f" ({one}: {notes[one]})" for one in starting if notes.get(one)), "")
+            yield PoolProblem(name, status.WAITING, False, detail, f"see ringraft pool show {name}")
+
     def _provider_problems(self, term: _Term, record: PoolRecord) -> Iterator[PoolProblem]:
         name, now_ms = record.name, self._clock.wall_ms()
         site, watch, machines = term.sites[record.order.site], term.pools[name], machines_of(self._tables, name)
@@ -529,19 +592,34 @@ class Pools(Duty):
                 yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show)
         elif verdict is not None and verdict.code == "provider":
             # A machine of another account is told of by its own pool, and only after two lists.
-            if not (site.listings and self.uncovered(record, site.listings[-1])):
+            if not (site.listings and self.uncovered(record.order, site.listings[-1])):
                 yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {verdict.detail}", show)
         elif verdict is not None and verdict.code == "no_offer":
-            # A refused offer is tried again before the lack has lasted.
-            if record.error or now_ms - watch.verdict_since_ms >= LASTING_MS:
+            if watch.vain_ms(now_ms) >= LASTING_MS:
                 detail = f"pool {name} is needed, but {verdict.detail}"
                 yield PoolProblem(name, "pool_no_offer", False, detail, verdict.fix)
+        elif watch.failing_since_ms is not None and record.state == ACTIVE and watch.code in TRYING:
+            needs_person = watch.refusal in lifecycle.NEEDS_PERSON
+            if needs_person or now_ms - watch.failing_since_ms >= FAILING_MS:
+                yield status.failing(self._tables, record, needs_person=needs_person)
         entries = (site.listings[-1].entry_of(one) for one in machines) if site.listings else ()
-        if stuck := next((one for one in entries if one is not None and one.is_stuck), None):
+        if stuck := next((one for one in entries if one and one.is_stuck and one.phase is Phase.QUEUED), None):
             yield PoolProblem(
                 name, "pool_queue_stuck", True, f"a machine of pool {name} is stuck: {stuck.detail}", show
             )
 
 
-def _code(verdict: Verdict | None) -> str:
-    return "" if verdict is None else verdict.code
+def _needs_deletion(site: _Site, machine: MachineRecord, deletion: Poll) -> bool:
+    """Whether the list, if it works, calls for another deletion."""
+    if site.poll.error is not None:
+        return True
+    last = site.listings[-1]
+    if deletion.error is None and last.begun_ms < (deletion.ended_ms or 0):
+        return False
+    # The id of a machine that is gone may be another's by now.
+    entry = last.entry_of(machine)
+    return not machine.is_listed if entry is None else entry.phase is not Phase.ENDING or deletion.ended_ms is None
+
+
+def _seconds(wait_ms: float) -> str:
+    return f"{math.ceil(wait_ms / 1000)} s"

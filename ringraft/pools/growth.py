@@ -16,6 +16,7 @@ from ringraft.pools.fit import FIXES, capabilities_of, hardware_refusal, shares_
 from ringraft.pools.providers.base import Offer
 from ringraft.pools.waiting import Waiting
 from ringraft.state.pools.machines import (
+    BOOTING,
     LEAVING,
     MICROS,
     QUEUED,
@@ -31,6 +32,10 @@ from ringraft.state.tables import Tables
 
 STARTING_MAX: Final = 10
 """The most machines of a pool that start at once. Until one has joined, and after a failure, it is one."""
+SLOW_MS: Final = 600_000
+"""A machine that has been starting for this long may be on a dead host, and no longer holds back the next."""
+FAILURES_MAX: Final = 3
+"""The failures in a row that pause a pool whose pool.yaml no machine has proved. Another starts one at a time."""
 UNKNOWN_MAX: Final = 2
 """The most requests of a pool whose outcome is unknown."""
 RESTART_MS: Final = 60_000
@@ -54,6 +59,8 @@ class Market(NamedTuple):
     """None while they, or the provider's list, are still to be fetched."""
     error: str = ""
     """Why nothing can be rented from the provider now."""
+    wait: str = ""
+    """Why the offers are not being fetched yet."""
 
 
 class Rental(NamedTuple):
@@ -110,6 +117,7 @@ class _Plan:
     unserved: Verdict | None = None
     """Why it rents nothing for the first work that no pool serves."""
     gang_size: int = 0
+    avoids_any: bool = False
 
     @property
     def room(self) -> int:
@@ -129,7 +137,7 @@ def decide(
     # Work that needs a GPU goes first, so that other work can share its machines.
     for work in sorted(waiting, key=lambda one: (math.isinf(one.count), not one.gang_size, not one.requirements)):
         _pack(tables, plans, work)
-    return {plan.record.name: _conclude(plan, bool(waiting)) for plan in plans}
+    return {plan.record.name: _conclude(plan, bool(waiting), wall_ms) for plan in plans}
 
 
 def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _Plan:
@@ -137,14 +145,28 @@ def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _
     plan = _Plan(record, pool, machines, market, obstacle(tables, record, wall_ms))
     if plan.obstacle is None and market.error:
         plan.obstacle = Verdict("provider", market.error)
+    if plan.obstacle is None and market.wait:
+        plan.obstacle = Verdict("backing_off", market.wait)
     slots = pool.setting("slots")
     plan.bins = [_Bin(one.capabilities, slots) for one in machines if _is_coming(tables, pool, one, wall_ms)]
-    avoided = {name for name, until_ms in record.avoided if until_ms > wall_ms}
-    # An offer on a named host is one machine. It may still be listed while the outcome of its request is unknown.
-    avoided |= {offer_key(one.offer) for one in tables.machines.values() if one.host and not one.machine_id}
-    usable = [one for one in market.offers or () if one.host not in avoided and offer_key(one.id) not in avoided]
+    avoided, held = avoided_by(record, wall_ms), held_offers(tables)
+    usable = [
+        one
+        for one in market.offers or ()
+        if one.host not in avoided and offer_key(one.id) not in avoided and not (one.host and one.id in held)
+    ]
+    plan.avoids_any = bool(avoided)
     plan.offers = [(offer, capabilities_of(record, pool, offer)) for offer in usable[:OFFERS_MAX]]
     return plan
+
+
+def avoided_by(record: PoolRecord, wall_ms: int) -> set[str]:
+    return {name for name, until_ms in record.avoided if until_ms > wall_ms}
+
+
+def held_offers(tables: Tables) -> set[str]:
+    """An offer on a named host is one machine, and may stay listed while the pools have it."""
+    return {one.offer for one in tables.machines.values() if one.host}
 
 
 def offer_key(offer_id: str) -> str:
@@ -239,8 +261,8 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Ver
         return too_dear(spec.price_max_per_hour or 0, fitting[0])
     if plan.offers and work is not None:
         return _unfit(work, hardware_refusal(purpose, plan.offers[0][1]) or "gpu")
-    if plan.market.offers:
-        detail = f"all that {spec.provider} offers has just been taken, or has failed before"
+    if plan.market.offers or plan.avoids_any:
+        detail = f"all that {spec.provider} offers has been taken, or has failed before"
         if plan.record.error:
             return Verdict("no_offer", f"{detail}; the last try: {plan.record.error}", "wait, or check pool.yaml")
         return Verdict("no_offer", detail, "wait")
@@ -263,16 +285,20 @@ def _unfit(work: Waiting, why: str) -> Verdict:
     return Verdict("unfit", detail, f"if they should, {FIXES.get(why, 'change pool.yaml')}")
 
 
-def _conclude(plan: _Plan, is_work_waiting: bool) -> Growth:
+def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     growth, record = plan.growth, plan.record
     starting = sum(one.state in STARTING for one in plan.machines)
     is_proven = record.sample is not None and not record.failed_starts and not record.failed_requests
     at_once = STARTING_MAX if is_proven else max(1, min(STARTING_MAX, record.order.machines_min))
+    if record.failed_starts >= FAILURES_MAX:
+        at_once = 1
+    else:
+        at_once += sum(one.state == BOOTING and wall_ms - one.changed_wall_ms >= SLOW_MS for one in plan.machines)
     if plan.obstacle is not None:
         growth.verdict = plan.obstacle
     elif plan.new and sum(one.state == REQUESTED and not one.machine_id for one in plan.machines) >= UNKNOWN_MAX:
         growth.verdict = Verdict("starting", "it waits to learn whether its last requests made machines")
-    elif plan.new and starting < max(at_once, plan.gang_size):
+    elif plan.new and starting < max(min(at_once, STARTING_MAX), plan.gang_size):
         growth.rental = plan.new[0]
     elif plan.new or (starting and growth.is_wanted):
         growth.verdict = Verdict("starting", f"it waits for {starting} starting machine{'s' * (starting != 1)}")

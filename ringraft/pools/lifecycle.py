@@ -10,13 +10,13 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from ringraft.pools.accounts import Listing, is_entry_of, is_foreign
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
-from ringraft.pools.growth import offer_key
+from ringraft.pools.growth import FAILURES_MAX, offer_key
 from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
 from ringraft.pools.waiting import Activity
 from ringraft.state.cluster.decide.enrolment import token_of
@@ -60,12 +60,18 @@ GANG_MS: Final = 600_000
 PROOF_MS: Final = 600_000
 """A machine has proved that it works when it completes an item, or is busy this long after it joined."""
 
+SILENT_MS: Final = 300_000
+"""A machine whose host the provider has lost is given back when its worker, too, has been away for this long."""
+
 BACK_OFF_MS, BACK_OFF_MS_MAX = 2000, 900_000
-FAILED_REQUESTS_MAX, FAILED_STARTS_MAX = 10, 3
-REFUSALS_MAX: Final = 3
-"""The failed requests that pause a pool if the provider says that a person must act."""
+BAD_HOSTS_MAX: Final = 10
+"""Takes the place of ``FAILURES_MAX`` where the provider reports the failure, which is mostly the host's."""
+NEEDS_PERSON: Final = (Cause.KEY, Cause.CREDIT, Cause.REQUEST)
 AVOID_HOST_MS: Final = 86_400_000
+AVOID_TAKEN_MS: Final = 1_800_000
+"""For a host that someone else has taken, and that may stay among the offers."""
 AVOID_OFFER_MS: Final = 60_000
+"""For an offer without a host, which stands for many."""
 REQUESTED_NAME: Final = re.compile(r"[a-z0-9_-]+-[0-9a-f]{8}")
 """The node id of a machine that a pool has asked for."""
 
@@ -185,10 +191,8 @@ class _Round:
         if machine.state == DELETING:
             return MoveMachine(name, ENDED) if self._is_absent(machine, machine.changed_wall_ms) else None
         # A worker that is up outweighs the list.
-        if self._is_absent(machine, 0) and not (node is not None and node.is_up):
-            return self._lost(machine)
-        if entry is not None and entry.phase is Phase.STOPPED:
-            return self._failed(machine, f"it has stopped: {entry.detail or 'the provider gives no reason'}", DELETING)
+        if (node is None or not node.is_up) and (step := self._by_list(machine, entry, node)):
+            return step
         if machine.state == DRAINING:
             return MoveMachine(name, DELETING) if self._is_drained(machine) else None
         if self._closing:
@@ -203,6 +207,24 @@ class _Round:
             return self._give_back(machine, entry.detail or "the provider is ending it")
         fault = self._fault(machine)
         return self._failed(machine, fault) if fault else None
+
+    def _by_list(self, machine: MachineRecord, entry: Machine | None, node: NodeRecord | None) -> MoveMachine | None:
+        """Give up a machine without a worker, if two lists in a row say that it has none to come."""
+        if entry is None:
+            return self._lost(machine) if self._is_absent(machine, 0) else None
+        before = self._seen.listings[-2].entry_of(machine) if len(self._seen.listings) > 1 else None
+        if before is None or before.phase is not entry.phase:
+            return None
+        why = f"it has stopped: {entry.detail or 'the provider gives no reason'}"
+        if entry.phase is Phase.SILENT and self._is_overdue((node or machine).changed_wall_ms, SILENT_MS):
+            return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX)
+        if entry.phase is not Phase.STOPPED:
+            return None
+        if entry.is_stuck:
+            return failure(self._tables, machine, why, DELETING, avoid_ms=0)
+        # One that has worked was outbid or ran out of credit, which says little of its host.
+        avoid_ms = AVOID_TAKEN_MS if machine.has_worked else AVOID_HOST_MS
+        return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX, avoid_ms=avoid_ms)
 
     def _lack(self, machine: MachineRecord, node: NodeRecord) -> str:
         """What a worker lacks of that which was counted on; empty if nothing."""
@@ -223,7 +245,7 @@ class _Round:
     def _lost(self, machine: MachineRecord) -> MoveMachine:
         if not machine.machine_id:
             why = "the request got no answer, and the provider's list does not show a machine"
-            return MoveMachine(machine.node_id, DELETING, why, _failed_request(self._record, why, FAILED_REQUESTS_MAX))
+            return MoveMachine(machine.node_id, DELETING, why, _failed_request(self._record))
         if machine.state in STARTING:
             return self._failed(machine, "it ended before its worker joined; see its log at the provider", DELETING)
         if machine.state == RUNNING and self._seen.now_ms - machine.changed_wall_ms < PROOF_MS:
@@ -244,8 +266,8 @@ class _Round:
             return self._failed(machine, f"{why}; check the image, and that it can reach the voters' addresses")
         return None
 
-    def _is_overdue(self, since_ms: int) -> bool:
-        seen, timeout_ms = self._seen, self._pool.boot_timeout_ms
+    def _is_overdue(self, since_ms: int, timeout_ms: int = 0) -> bool:
+        seen, timeout_ms = self._seen, timeout_ms or self._pool.boot_timeout_ms
         return seen.now_ms >= max(since_ms + timeout_ms, seen.leading_since_ms + min(timeout_ms, REJOIN_MS))
 
     def _fault(self, machine: MachineRecord) -> str:
@@ -355,34 +377,46 @@ def _leaving_state(tables: Tables, machine: MachineRecord) -> str:
     return DRAINING if machine.node_id in tables.nodes else DELETING
 
 
-def failure(tables: Tables, machine: MachineRecord, why: str, state: str = "") -> MoveMachine:
+def failure(
+    tables: Tables, machine: MachineRecord, why: str, state: str = "", *, most: int = FAILURES_MAX,
+    avoid_ms: int = AVOID_HOST_MS,
+) -> MoveMachine:  # fmt: skip
     """Give a machine back and avoid its host. It counts against the pool, unless another has worked since."""
-    record, setback = tables.pools[machine.pool], Setback(avoid=machine.host, avoid_ms=AVOID_HOST_MS)
+    record, setback = tables.pools[machine.pool], Setback(avoid=machine.host if avoid_ms else "", avoid_ms=avoid_ms)
     is_current = machine.revision == record.revision and record.worked_wall_ms <= machine.requested_wall_ms
     if machine.state in LEAVING:
         setback = Setback()
     elif is_current and not machine.has_worked:
         count = record.failed_starts + 1
-        pause = f"{count} machines in a row failed; the last: {why}" if count >= FAILED_STARTS_MAX else ""
-        setback = Setback(False, True, _back_off_ms(count), machine.host, AVOID_HOST_MS, pause)
+        is_paused = count >= most and not _is_proved(tables, record, by_joining=machine.state in STARTING)
+        pause = f"{count} machines in a row failed; the last: {why}" if is_paused else ""
+        setback = replace(setback, is_failed_start=True, retry_ms=_back_off_ms(count), pause=pause)
     return MoveMachine(machine.node_id, state or _leaving_state(tables, machine), why, setback)
 
 
-def refusal(record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:
+def _is_proved(tables: Tables, record: PoolRecord, *, by_joining: bool) -> bool:
+    """Whether a machine that the pool has, or still lists as ended, has worked with this pool.yaml."""
+    setup, known = pool_of(record.order).setup, (*machines_of(tables, record.name), *record.ended)
+    return any(one.setup == setup and (one.has_worked or (by_joining and one.state == RUNNING)) for one in known)
+
+
+def refusal(tables: Tables, record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:
     """The command after a request that certainly made no machine."""
     if error.cause is Cause.OFFER_GONE:
         # A wait, however short, makes the pool keep the reason. RunPod answers a wrong request in the same way.
-        setback = Setback(retry_ms=1, avoid=offer_key(offer.id), avoid_ms=AVOID_OFFER_MS)
-    else:
-        most = REFUSALS_MAX if error.cause in (Cause.KEY, Cause.CREDIT, Cause.REQUEST) else FAILED_REQUESTS_MAX
-        setback = _failed_request(record, str(error), most, round(1000 * error.retry_after_s))
+        avoid_ms = AVOID_TAKEN_MS if offer.host else AVOID_OFFER_MS
+        return MoveMachine(node_id, REFUSED, str(error), Setback(False, False, 1, offer_key(offer.id), avoid_ms))
+    setback, count = _failed_request(record, round(1000 * error.retry_after_s)), record.failed_requests + 1
+    if error.cause is Cause.REQUEST and offer.host:
+        # The refusal may be this host's alone, in words that are not known here.
+        setback = replace(setback, avoid=offer_key(offer.id), avoid_ms=AVOID_TAKEN_MS)
+    if error.cause in NEEDS_PERSON and count >= FAILURES_MAX and not _is_proved(tables, record, by_joining=True):
+        setback = replace(setback, pause=f"{count} requests in a row failed; the last: {error}")
     return MoveMachine(node_id, REFUSED, str(error), setback)
 
 
-def _failed_request(record: PoolRecord, why: str, most: int, retry_ms: int = 0) -> Setback:
-    count = record.failed_requests + 1
-    pause = f"{count} requests in a row failed; the last: {why}" if count >= most else ""
-    return Setback(True, False, min(BACK_OFF_MS_MAX, max(retry_ms, _back_off_ms(count))), pause=pause)
+def _failed_request(record: PoolRecord, retry_ms: int = 0) -> Setback:
+    return Setback(True, False, min(BACK_OFF_MS_MAX, max(retry_ms, _back_off_ms(record.failed_requests + 1))))
 
 
 def _back_off_ms(failures: int) -> int:

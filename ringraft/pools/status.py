@@ -22,7 +22,7 @@ from ringraft.state.pools.machines import (
     machines_of,
     spend_of,
 )
-from ringraft.state.records import PAUSED, MachineRecord, PoolRecord
+from ringraft.state.records import PAUSED, MachineRecord, PoolOrder, PoolRecord
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
@@ -32,6 +32,10 @@ DELETION_MS: Final = 300_000
 DOWN_MS: Final = 120_000
 """A worker that has been down for this long is not just restarting, and its machine is a problem."""
 NAMES_MAX: Final = 3
+WAITING: Final = "pool_waiting"
+WAITS: Final = ("backing_off", "no_offer", "provider", "queued", "starting")
+"""The verdicts that are listed with that code until they have lasted."""
+LASTING_WAITS: Final = ("pool_failing", "pool_no_offer", "pool_provider", "pool_other_account", "pool_queue_stuck")
 
 
 class PoolProblem(NamedTuple):
@@ -85,6 +89,15 @@ def _workers_down(record: PoolRecord, machines: Sequence[MachineRecord]) -> Pool
     return PoolProblem(record.name, "pool_worker_down", False, detail, fix)
 
 
+def failing(tables: Tables, record: PoolRecord, *, needs_person: bool) -> PoolProblem:
+    """The problem of a pool that goes on trying, although its requests or its new machines keep failing."""
+    name, count = record.name, record.failed_requests + record.failed_starts
+    detail = f"pool {name} has got no working machine in {count} tries, and goes on trying; the last: {record.error}"
+    is_empty = not any(one.state == RUNNING for one in machines_of(tables, name))
+    fix = f"see ringraft pool show {name}; ringraft pool resume {name} tries again at once"
+    return PoolProblem(name, "pool_failing", needs_person or is_empty, detail, fix)
+
+
 def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: str) -> PoolProblem:
     """The problem of machines that the leader's list does not cover."""
     name, provider = record.name, pool_of(record.order).spec.provider
@@ -96,6 +109,15 @@ def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: 
         f"run ringraft pool remove {name} --force, and add the pool again"
     )
     return PoolProblem(name, "pool_other_account", True, detail, fix)
+
+
+def credit_warnings(order: PoolOrder, credit: float | None) -> Iterator[str]:
+    """A provider stops all machines of an account whose credit has run out."""
+    rate = order.machines_max * (order.price_max_micros or 0) / MICROS
+    needed = 24 * rate if order.budget_micros is None else order.budget_micros / MICROS
+    if credit is not None and rate and credit < needed:
+        lasts = f", which lasts a full pool {_about(credit / rate)}" if credit > 0 else ""
+        yield f"the {order.site} account has {dollars(max(0, credit))}{lasts}; add credit, or turn on automatic billing"
 
 
 def is_outdated(record: PoolRecord, machine: MachineRecord) -> bool:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ringraft.pools.status import PoolProblem
-from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
+from ringraft.pools.status import WAITING, PoolProblem
+from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.tables import Tables
 
@@ -17,21 +17,28 @@ TITLES: Final = {
     "pool_not_deleted": "cannot give a machine back",
     "pool_provider": "cannot use its provider",
     "pool_other_account": "has machines of another account",
+    "pool_failing": "gets no working machine",
     "pool_no_offer": "finds no machine to rent",
     "pool_queue_stuck": "has a machine that is stuck",
     "pool_worker_down": "has a machine whose worker is down",
 }
-PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down")
-"""Unless they are urgent, these often pass by themselves, and are told only after ``notify.stuck_s``."""
+PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down", "pool_failing", "pool_not_deleted")
+"""These often pass by themselves, and are told only after ``notify.stuck_s``."""
+URGENT_S: Final = 120.0
+"""Or after this time, if they are urgent."""
 
 
 def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySettings) -> Iterator[Problem]:
     """Budgets that run out, and pools that cannot rent or go on paying. A raised budget is a new one."""
     for one in problems:
+        if one.code == WAITING:
+            yield Problem(one.code, one.pool, INFO, one.detail, one.fix, "machines")
+            continue
         budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
         codes = ("pool_budget_low", one.code) if one.code == "pool_budget_spent" else (one.code,)
         title = f"Pool {one.pool} {TITLES.get(one.code, 'needs attention')}"
-        after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else 0.0
+        lasting_s = min(URGENT_S, settings.stuck_s) if one.is_urgent else settings.stuck_s
+        after_s = lasting_s if one.code in PASSING_CODES else 0.0
         notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s)
         severity = ERROR if one.is_urgent else WARNING
         yield Problem(one.code, one.pool, severity, one.detail, one.fix, "machines", notice=notice)

@@ -12,6 +12,7 @@ from ringraft.pools.providers.base import (
     Made,
     NotMade,
     Offer,
+    Pace,
     Phase,
     ProviderError,
     Unknown,
@@ -44,6 +45,7 @@ class Market:
     """The chance that a call fails, in one of the ways of its kind."""
     lag_s_max: float = 0.0
     surcharge: float = 0.0
+    credit: float | None = None
     script: list[str] = field(default_factory=list)
     """What the next creates do."""
     refusing: dict[str, ProviderError] = field(default_factory=dict)
@@ -105,7 +107,7 @@ class Access:
     spec: object
     key: str = ""
     end_command = "true"
-    create_interval_s = 0.0
+    pace = Pace()
 
     @property
     def owner(self):
@@ -118,7 +120,10 @@ class Access:
     async def billed(self):
         return {one.id for one in self.market.rented if one.owner == self.owner and self.market.proof == "bill"}
 
-    async def offers(self):
+    async def credit(self):
+        return self.market.credit
+
+    async def offers(self, search):
         await self.market.call("offers")
         taken = {one.host for one in self.market.live() if one.host}
         return [one for one in self.market.stock if one.host not in taken and self.spec.gpu in ("", one.gpu)]

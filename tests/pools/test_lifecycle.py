@@ -13,6 +13,7 @@ from ringraft.state.cluster.decide import enrolment
 from ringraft.state.pools.machines import label_prefix
 from ringraft.state.records import VoterRecord
 from tests.pools.world import simulated
+from tests.wording import Naming
 
 
 async def running(world, count=1, **fields):
@@ -52,10 +53,46 @@ async def test_an_offer_that_is_gone_is_no_failure(world):
     assert len({offer.id for _, offer in world.market.requests}) == 13
 
 
-@pytest.mark.parametrize(("cause", "tries"), [(Cause.CREDIT, 3), (Cause.UNAVAILABLE, 10)])
 @simulated
-async def test_refused_requests_back_off_and_pause_the_pool(world, cause, tries):
-    world.market.refusing["create"] = ProviderError(cause, "add credit")
+async def test_requests_that_no_person_can_mend_back_off_and_become_a_problem_only_when_that_lasts(world):
+    world.market.refusing["create"] = ProviderError(Cause.UNAVAILABLE, "no connection")
+    world.add_pool()
+    world.add()
+    await world.after(100)
+    [wait] = world.leader.duty.problems_and_waits()
+    assert (wait.code, wait.detail) == ("pool_waiting", Naming("tries again in", "no connection"))
+    await world.after(1000)
+    [problem] = world.leader.duty.problems_and_waits()
+    assert (problem.code, problem.detail) == ("pool_failing", Naming("10 tries", "no connection"))
+    world.market.refusing.clear()
+    await world.until(world.completed, 950)
+    assert not world.problems()
+
+
+@simulated
+async def test_bad_hosts_in_a_row_cost_a_working_pool_one_machine_at_a_time_and_no_pause(world):
+    await running(world, 2, boot_timeout_s=20)
+    await world.until(lambda: all(one.has_worked for one in world.machines()), 30)
+    world.broken_hosts = {f"h{number}" for number in range(2, 7)}
+    world.add_pool(machines_max=5, boot_timeout_s=20)
+    await world.until(lambda: len(world.tables.pools["cheap"].ended) == 3, 120)
+    while world.states().count("running") < 3:
+        assert len(world.market.live()) <= 3 and world.tables.pools["cheap"].state == "ACTIVE"
+        await world.after(1)
+    await world.until(lambda: world.states() == ["running"] * 5, 60)
+
+
+@simulated
+async def test_a_first_machine_that_hangs_does_not_hold_back_the_others_until_its_time_out(world):
+    world.broken_hosts = {"h0"}
+    world.add_pool(boot_timeout_s=None)
+    world.play_for_ever()
+    await world.until(lambda: world.states().count("running") == 3, 660)
+
+
+@simulated
+async def test_requests_that_a_person_must_mend_pause_a_pool_that_has_never_worked(world):
+    world.market.refusing["create"], tries = ProviderError(Cause.CREDIT, "add credit"), 3
     world.add_pool()
     world.add()
     took_s = await world.until(lambda: world.tables.pools["cheap"].state == "PAUSED", 1100)

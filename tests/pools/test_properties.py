@@ -150,8 +150,8 @@ def trusts_any_account(patch):
 
 
 def deletes_at_any_account(patch):
-    async def delete(self, record, machine):
-        await self._provider(record).delete(machine.machine_id)
+    async def delete(self, site, record, machine, wait_ms):
+        await self._provider(record.order).delete(machine.machine_id)
 
     patch.setattr(duty.Pools, "_delete_one", delete)
 
@@ -213,7 +213,7 @@ def deletes_what_it_does_not_know(patch):
         await real(self, site, record)
         for one in site.listings[-1].machines:
             if one.label.startswith("rr-") and one.label not in {own.label for own in self._tables.machines.values()}:
-                await self._provider(record).delete(one.id)
+                await self._provider(record.order).delete(one.id)
 
     patch.setattr(duty.Pools, "_list", listed)
 

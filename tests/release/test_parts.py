@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import ast
 import io
+import json
 import shlex
 import socket
 import ssl
 import subprocess
+import sys
 import tarfile
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from ringraft.api.cluster import joining
 from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import make_token
-from ringraft.fleet.bare import failure, main
+from ringraft.fleet.bare import failure, install, main, supervisor
+from ringraft.fleet.bare.install import PLATFORM, Releases
 from ringraft.fleet.bare.last_words import LastWords
 from ringraft.fleet.bare.main import places
 from ringraft.fleet.bare.voters import Voters
+from ringraft.pools.providers.catalog import open_provider
+from ringraft.pools.providers.spec import PAID, Spec
 from ringraft.release import archives, stub
 from ringraft.release.line import LINE_CHARS_MAX, start_command
 from tests.integration.cluster import meanwhile
@@ -31,12 +37,13 @@ TOKEN = JoinToken(
     JoinTarget(ADDRESSES, ("5d1c0a9e" * 8, "4c1f09ab" * 8), "c-9f86d081884c7d65", "9a2feaa0c55ad015a3bf4f1b2b0b822c"),
     make_token("3b7f5d1c0a9e"), 1_800_000_000_000, "cheap-9f86d081-1234",
 ).encode()  # fmt: skip
-END = 'curl -fsS -X DELETE -H "Authorization: Bearer $MACHINE_KEY" "https://provider.example/v0/machines/$MACHINE_ID/"'
 
 
-def test_the_line_for_five_voters_with_settings_fits_a_start_command():
+@pytest.mark.parametrize("provider", PAID)
+def test_the_line_for_five_voters_with_settings_fits_a_start_command(provider):
+    end = open_provider(Spec(provider), credentials={}, endpoints={}).end_command
     settings = {"worker.allow_code": True, "node.cost_per_hour": 0.45, "worker.work_types": ["run", "it's $HOME"]}
-    line = start_command(TOKEN, settings, lost_after_s=3600, lost_command=END)
+    line = start_command(TOKEN, settings, lost_after_s=3600, lost_command=end)
     assert len(line) <= LINE_CHARS_MAX - 200 and line.isascii() and line.isprintable()
     assert shlex.split(line)[-6:][1::2] == [
         "worker.allow_code=true",
@@ -147,6 +154,42 @@ def test_a_rented_machine_that_cannot_run_a_worker_ends_itself_within_minutes(tm
     }  # fmt: skip
     assert main._run(line, tmp_path / "installer") == stub.EXIT_REFUSED
     assert pauses == [180] and ended.exists()
+
+
+def test_a_machine_tries_to_end_itself_until_it_succeeds(tmp_path, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(stub, "pause", pauses.append)
+    monkeypatch.setenv(stub.PYTHON_VARIABLE, "")
+    stub.end_machine(f'echo "${stub.PYTHON_VARIABLE}" >> {tmp_path}/tries; [ $(wc -l < {tmp_path}/tries) = 25 ]')
+    assert (tmp_path / "tries").read_text().split() == [sys.executable] * 25 and max(pauses) == 600
+
+
+@pytest.mark.parametrize(
+    ("new", "trial_s", "starts", "kept"),
+    [("exit 2", 600, "new old", "old"), ("exit 1", 600, "new new new old", "old"), ("exit 0", 600, "new", "new old"),
+     ("while [ -e ../old-*/release.json ]; do :; done", 0, "new", "new")],
+)  # fmt: skip
+def test_the_earlier_release_stays_until_the_new_worker_has_run(new, trial_s, starts, kept, tmp_path, monkeypatch):
+    for name, script in (("old", "exit 0"), ("new", new)):
+        python = tmp_path / "releases" / f"{name}-{PLATFORM}" / "venv" / "bin" / "python"
+        python.parent.mkdir(parents=True)
+        python.write_text(f"#!/bin/sh\necho {name} >> {tmp_path}/starts; cd {python.parents[2]}; {script}\n")
+        python.chmod(0o755)
+        (python.parents[2] / "release.json").write_text(json.dumps({"release": name}))
+    voters, releases = SimpleNamespace(offers=tuple), Releases(tmp_path, None)
+    watcher = supervisor.Supervisor(voters, releases, [], {}, None, keeps_reason=False)
+    monkeypatch.setattr(supervisor, "TRIAL_S", trial_s)
+    monkeypatch.setattr(supervisor, "RESTART_MAX_S", 0)
+    monkeypatch.setattr(supervisor, "pause", lambda _: None)
+    # The supervisor reaps every child of its process, and this one has others.
+    monkeypatch.setattr(watcher, "_exit_code", lambda: watcher._worker.poll())
+    held, hold = [], install._held
+    monkeypatch.setattr(install, "_held", lambda directory: held.append(hold(directory)) or held[-1])
+    watcher.run(releases.newest(but="old"))
+    for one in held:
+        one.hold.close()
+    assert (tmp_path / "starts").read_text().split() == starts.split()
+    assert sorted(one.name[:3] for one in (tmp_path / "releases").glob("*-*")) == kept.split()
 
 
 def test_a_reported_reason_is_short_and_has_no_secret():

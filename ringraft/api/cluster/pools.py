@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any, NamedTuple, cast
 
@@ -18,7 +19,8 @@ from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
 from ringraft.duties.pools import Pools
 from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
-from ringraft.pools.providers.base import Cause, ProviderError
+from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
+from ringraft.pools.providers.spec import FIELDS, PAID, SSH
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.pools import Offer, Offers, Pool, PoolAccess, PoolChanged, PoolSet
 from ringraft.state.commands import ControlPool, SetPool
@@ -89,11 +91,13 @@ async def offers(call: Call) -> Offers:
     pool, limit = pool_of(order), order.price_max_micros
     try:
         async with asyncio.timeout(0.9 * call.left_s()):
-            found = await duty.provider_of(pool.spec).offers()
+            provider = duty.provider_of(pool.spec)
+            found = await provider.offers(Search(OFFERS_SHOWN))
     except ProviderError as error:
         raise Problem("conflict", duty.text_of(error)) from None
     except TimeoutError:
         raise Problem("conflict", f"{order.site} did not answer in time; try again with a longer timeout") from None
+    warnings = [*document.warnings(call.body), *await _obstacles(call, order, provider)]
     cheap = [one for one in found if limit is None or micros(one.price_per_hour) <= limit]
     why = None
     if not cheap:
@@ -103,15 +107,41 @@ async def offers(call: Call) -> Offers:
         "items": cast(list[Offer], rows),
         "within_limit": len(cheap),
         "no_offer": status.obstacle_view(why),
-        "warnings": list(document.warnings(call.body)),
+        "warnings": warnings,
     }
+
+
+async def _obstacles(call: Call, order: PoolOrder, provider: Provider) -> list[str]:
+    """What would keep a pool from working, as far as that can be known without renting."""
+    pool = pool_of(order)
+    found = [why] if (why := _duty(call).unreachable(pool.spec.provider)) else []
+    if pool.spec.provider in PAID and not pool.spec.cuda:
+        found.append("the image's name has no CUDA version, so a host's driver may be too old for it; set cuda")
+    with suppress(TimeoutError):
+        async with asyncio.timeout(0.9 * call.left_s()):
+            accesses = await _accesses(call, order)
+            found += [f"on voter {name}: {one.fault}" for name, one in accesses.items() if one.fault]
+            with suppress(ProviderError):
+                found += status.credit_warnings(order, await provider.credit())
+            return found
+    return [*found, "the time ran out before every voter's access and the credit were checked; try again"]
 
 
 async def access(call: Call) -> Items[PoolAccess]:
     """Check that voters can use a pool's provider. Any of them may be the leader tomorrow."""
-    record, own = _find(call), call.service.node_id
+    if "provider" in call.query:
+        section = {"slurm": {"ssh": call.query["ssh"]}} if "ssh" in call.query else {}
+        order = order_of({"name": call.params["name"], "provider": call.query["provider"], "machines_max": 0} | section)
+    else:
+        order = _find(call).order
+    found = await _accesses(call, order)
+    return {"items": [{"node_id": name, "fault": one.fault, "account": one.account} for name, one in found.items()]}
+
+
+async def _accesses(call: Call, order: PoolOrder) -> dict[str, _Access]:
+    own = call.service.node_id
     others = [name for name in call.node.voter_addresses() if name != own and call.principal.role is not Role.PEER]
-    checks = [_own_access(call, record), *(_access_of(call, name) for name in others)]
+    checks = [_own_access(call, order), *(_access_of(call, name, order) for name in others)]
     found = dict(sorted(zip([own, *others], await asyncio.gather(*checks), strict=True)))
     # A voter with a fault may be the one with the wrong account.
     first = next((name for name, one in found.items() if one.account and not one.fault), "")
@@ -120,27 +150,31 @@ async def access(call: Call) -> Items[PoolAccess]:
             fault = (
                 f"it reaches another account than voter {first}, and as leader could not give back that one's machines"
             )
-            found[name] = one._replace(fault=f"{fault}; give all voters the same access to {record.order.site}")
-    return {"items": [{"node_id": name, "fault": one.fault, "account": one.account} for name, one in found.items()]}
+            found[name] = one._replace(fault=f"{fault}; give all voters the same access to {order.site}")
+    return found
 
 
-async def _own_access(call: Call, record: PoolRecord) -> _Access:
+async def _own_access(call: Call, order: PoolOrder) -> _Access:
     try:
         async with asyncio.timeout(ACCESS_S):
-            listing = await _duty(call).listing(record)
+            listing = await _duty(call).listing(order)
     except ProviderError as error:
         # The voters ask at the same moment, and a rate limit is only applied to a key that was accepted.
         return _Access(None if error.cause is Cause.RATE_LIMIT else str(error))
     except TimeoutError:
-        return _Access(f"{record.order.site} did not answer within {ACCESS_S:g} s")
-    provider, count = pool_of(record.order).spec.provider, _duty(call).uncovered(record, listing)
+        return _Access(f"{order.site} did not answer within {ACCESS_S:g} s")
+    provider, count = pool_of(order).spec.provider, _duty(call).uncovered(order, listing)
     fault = f"{accounts.doubt(provider, count)}; {accounts.way_out(provider)}" if count else None
     return _Access(fault, accounts.user_of(listing.account))
 
 
-async def _access_of(call: Call, node_id: str) -> _Access:
+async def _access_of(call: Call, node_id: str, order: PoolOrder) -> _Access:
+    pool, known = pool_of(order), call.node.replica.machine.tables.pools.get(pool_of(order).name)
+    query = {"provider": pool.spec.provider} | {name: text for name, text in pool.spec.options.items() if name == "ssh"}
+    # A voter of an earlier release knows no query.
+    query = {} if known is not None and known.order.site == order.site else query
     try:
-        [row] = (await ask_voter(call.service, node_id, call.request.path, {}))["items"]
+        [row] = (await ask_voter(call.service, node_id, f"/pools/{pool.name}/access", query))["items"]
     except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
         return _Access("it did not answer, so it was not checked")
     return _Access(row["fault"], row["account"])
@@ -191,7 +225,8 @@ def routes() -> list[Route]:
         Route("POST", "/pools/offers", offers, (Role.ADMIN,), "Show what a pool would rent", "nodes",
               answers=[Answer(200, f"The {OFFERS_SHOWN} cheapest offers.", Offers)],
               problems=("conflict",), body=POOL, body_example=BODY_EXAMPLE, consistency=Consistency.LEADER,
-              doc="Nothing is rented. The answer is `conflict` if the provider cannot be asked."),
+              doc="Nothing is rented. `warnings` has what else would keep the pool from working. "
+                  "The answer is `conflict` if the provider cannot be asked."),
         Route("GET", "/pools", pools, (Role.READER,), "List pools", "nodes",
               answers=[Answer(200, "Sorted by name.", Page[Pool])], consistency=Consistency.LEADER),
         Route("GET", "/pools/{name}", pool, (Role.READER,), "Get a pool", "nodes",
@@ -201,7 +236,9 @@ def routes() -> list[Route]:
               "nodes", answers=[Answer(200, "`fault` is null if the voter could list the pool's machines. `account` "
                                             "is a hash of its user at the provider, if the provider names one.",
                                        Items[PoolAccess])],
-              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
+              query={"provider": Field(FIELDS["provider"].type, "Check this provider, for a pool that is not added."),
+                     "ssh": SSH}),
         controlled("POST", "/pools/{name}/pause", "Pause a pool",
                    "It rents no more machines. Those that it has go on until they are idle."),
         controlled("POST", "/pools/{name}/resume", "Resume a pool", "Its failures are forgotten."),

@@ -35,6 +35,7 @@ def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.failed_loops(tables, service.wall_ms())
     yield from work.stuck_loops(tables, service.node.settings.notify)
     yield from work.quarantines(tables)
+    yield from work.restarting_items(tables)
     yield from work.paused_campaigns(tables)
     yield from work.work_without_workers(tables)
     yield from work.paused_types(tables)
@@ -71,7 +72,7 @@ def include_sources(service: Service) -> None:
     service.problems.include(
         nodes=lambda tables: of_nodes(service, tables),
         files=lambda tables: of_files(service, tables),
-        pools=lambda tables: of_pools(tables, pools.problems(), node.settings.notify),
+        pools=lambda tables: of_pools(tables, pools.problems_and_waits(), node.settings.notify),
         training=of_training,
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,

@@ -302,7 +302,9 @@ def _listed(problems: Mapping[str, Any], cluster: Answer, answers: Sequence[Heal
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems["items"]:
         kind = one["kind"]
-        if (kind, one["subject"]) not in reported:
+        if kind == "pool_waiting":
+            yield ok("pools", "cluster", one["cause"])
+        elif (kind, one["subject"]) not in reported:
             check = "pools" if kind.startswith("pool_") else CHECKS.get(kind, kind.replace("_", " "))
             subject = "cluster" if check in OF_CLUSTER else one["subject"] or "cluster"
             make = fail if one["severity"] == "error" and kind not in ONLY_WARNED else warn

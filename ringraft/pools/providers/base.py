@@ -88,6 +88,8 @@ class Phase(StrEnum):
     RUNNING = "running"
     STOPPED = "stopped"
     """It exited, failed or was outbid. It may still cost money, and must be deleted."""
+    SILENT = "silent"
+    """The provider has lost touch with its host. That often passes, and the machine may be working."""
     ENDING = "ending"
     """It is going away by itself."""
 
@@ -105,7 +107,34 @@ class Machine:
     detail: str = ""
     """Why it is queued or stopped, for people."""
     is_stuck: bool = False
-    """It is queued and will not start until a person acts. ``detail`` names the fix."""
+    """It is queued or stopped, and none like it will start until a person acts. ``detail`` names the fix."""
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """Which offers to ask for. A provider that lists only a few ignores it."""
+
+    rows: int = 32
+    is_within_limit: bool = False
+    """Offers above the pool's price limit are of use only if there are no others."""
+    avoided_hosts: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """How often one account may be called. Times are seconds between two calls."""
+
+    create_s: float = 0.0
+    delete_s: float = 0.0
+    list_s_min: float = 2.0
+    list_s_max: float = 20.0
+    """A site is listed the more often, the more recently one of its machines has changed."""
+    empty_list_s: float = 20.0
+    """For a site without machines, where a list can only find one that the log does not know."""
+    search_s_max: float = 60.0
+    """For a search that keeps failing or finding nothing."""
+    rows_per_day: int = 0
+    """The rows that all searches may ask for; 0 if there is no limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,9 +179,7 @@ class Provider(Protocol):
     """One pool's access to its provider. It holds no connection between calls, so there is nothing to close."""
 
     @property
-    def create_interval_s(self) -> float:
-        """The time between two creates that the provider's rate limit allows."""
-        ...
+    def pace(self) -> Pace: ...
 
     @property
     def end_command(self) -> str:
@@ -160,15 +187,19 @@ class Provider(Protocol):
         ...
 
     async def identified(self) -> tuple[Provider, Account]:
-        """The account that this voter reaches now, and a provider that keeps to its key. Raises ProviderError."""
+        """The account that this voter reaches now, and a provider for the next call to it. Raises ProviderError."""
         ...
 
     async def billed(self) -> Collection[str]:
         """The ids of machines that the account has lately paid for, if the provider tells. Raises ProviderError."""
         ...
 
-    async def offers(self) -> list[Offer]:
-        """The offers that fit the pool, cheapest first, also those above its price limit. Raises ProviderError."""
+    async def credit(self) -> float | None:
+        """The account's dollars, if the provider tells. Raises ProviderError."""
+        ...
+
+    async def offers(self, search: Search) -> list[Offer]:
+        """The offers that fit the pool, cheapest first. They may be above its price limit. Raises ProviderError."""
         ...
 
     async def create(self, offer: Offer, label: str, start: Start) -> Outcome:

@@ -16,6 +16,7 @@ from ringraft import __version__
 from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.pools.providers.base import Cause, NotMade, Offer, ProviderError, Unknown, fingerprint, quoted
 from ringraft.pools.providers.spec import Spec
+from ringraft.release.stub import PYTHON_VARIABLE
 
 T = TypeVar("T")
 
@@ -24,7 +25,7 @@ REQUEST_TIMEOUT_S = 28.0
 """Two requests fit in the time of one call."""
 ANSWER_BYTES_MAX: Final = 8 << 20
 RATE_LIMIT_WAIT_S: Final = 12.0
-"""Vast.ai's penalty. It sends no ``Retry-After``."""
+"""Vast.ai's penalty. It sends ``Retry-After`` only when the daily quota of searches is used up."""
 RETRY_AFTER_MAX_S: Final = 3600
 REFUSALS: Final = frozenset({400, 401, 402, 403, 404, 410, 422, 429})
 """The statuses with which a provider says that it did nothing."""
@@ -32,6 +33,12 @@ HOURS_PER_MONTH: Final = 720
 PRICE_DIGITS: Final = 6
 STAND_IN_KEY_PREFIX: Final = "stand-in"
 """A key that starts like this is never sent to a real provider."""
+OWN_REQUEST: Final = (
+    "import os,sys,urllib.request as u;m,l,k,b=sys.argv[1:];"
+    'h={"Authorization":"Bearer "+os.environ[k],"User-Agent":"ringraft","Content-Type":"application/json"};'
+    'sys.exit(b"error" in u.urlopen(u.Request(l,b.encode(),h,method=m),timeout=50).read())'
+)
+"""A machine's request to its provider. Many images lack curl, and GraphQL reports an error with status 200."""
 
 
 class NotSent(ProviderError):
@@ -74,14 +81,8 @@ class Api:
     ) -> Answer:  # fmt: skip
         """Send one request, once. Raises NotSent, or ProviderError if it may have arrived."""
         key = await asyncio.to_thread(self._key)
-        headers = {"Authorization": f"Bearer {key}", "User-Agent": f"ringraft/{__version__}"}
-        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
         try:
-            async with (
-                aiohttp.ClientSession(headers=headers, timeout=timeout, middlewares=(_only_once,)) as session,
-                session.request(method, self.endpoint + path, params=query, json=body, allow_redirects=False) as reply,
-            ):
-                raw = await _read(reply)
+            status, wait, raw = await self.exchange(method, path, query, body, key)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             message = f"cannot connect to {self.title} at {self.endpoint} ({quoted(error)})"
             fix = "check the leader's network" + ("" if self.is_real else f" and scaling.endpoints.{self.name}")
@@ -90,9 +91,20 @@ class Api:
             # The repr of a client error holds the request's headers.
             reason = "no answer in time" if isinstance(error, TimeoutError) else quoted(error, (key, *secrets))
             raise self.unusable(reason) from None
-        wait = reply.headers.get("Retry-After", "")
         wait_s = min(int(wait), RETRY_AFTER_MAX_S) if re.fullmatch(r"[0-9]{1,9}", wait) else RATE_LIMIT_WAIT_S
-        return Answer(reply.status, raw, quoted(_explanation(raw), (key, *secrets)), wait_s)
+        return Answer(status, raw, quoted(_explanation(raw), (key, *secrets)), wait_s)
+
+    async def exchange(
+        self, method: str, path: str, query: Mapping[str, str] | None, body: object, key: str
+    ) -> tuple[int, str, bytes]:
+        """The status, the ``Retry-After`` and the body of the answer to a request."""
+        headers = {"Authorization": f"Bearer {key}", "User-Agent": f"ringraft/{__version__}"}
+        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
+        async with (
+            aiohttp.ClientSession(headers=headers, timeout=timeout, middlewares=(_only_once,)) as session,
+            session.request(method, self.endpoint + path, params=query, json=body, allow_redirects=False) as reply,
+        ):
+            return reply.status, reply.headers.get("Retry-After", ""), await _read(reply)
 
     def decoded(self, answer: Answer, shape: type[T]) -> T:
         """The body of a successful answer. Raises ProviderError for any other, and if a field is missing."""
@@ -167,9 +179,13 @@ def above_limit(spec: Spec, offer: Offer) -> NotMade | None:
     return NotMade(ProviderError(Cause.OFFER_GONE, f"{message}; raise it, or wait for a cheaper offer"))
 
 
-def delete_command(url: str, key_variable: str) -> str:
-    """The command with which a machine deletes itself. ``url`` is quoted for the shell."""
-    return f'curl -fsS -m 60 -X DELETE -H "Authorization: Bearer ${key_variable}" {url}'
+def end_command(key_variable: str, *requests: tuple[str, str, str]) -> str:
+    """The command with which a machine deletes itself. It tries each method, URL and body until one succeeds.
+
+    The URL and the body are quoted for the shell.
+    """
+    tries = "||".join(f"r {method} {url} {key_variable} {body}" for method, url, body in requests)
+    return f"""r()("${{{PYTHON_VARIABLE}:-python3}}" -I -c '{OWN_REQUEST}' "$@");{tries}"""
 
 
 async def _only_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:

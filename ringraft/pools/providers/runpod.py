@@ -6,6 +6,7 @@ billed at is reported to the caller.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 from collections.abc import Collection
@@ -18,6 +19,7 @@ import msgspec
 from ringraft.base.schema import nearest
 from ringraft.pools.providers import rest
 from ringraft.pools.providers.base import (
+    CALL_TIMEOUT_S,
     Account,
     Cause,
     Machine,
@@ -25,8 +27,10 @@ from ringraft.pools.providers.base import (
     NotMade,
     Offer,
     Outcome,
+    Pace,
     Phase,
     ProviderError,
+    Search,
     Start,
     quoted,
 )
@@ -35,6 +39,7 @@ from ringraft.state.gpu_names import is_named
 
 DISK_PRICE_PER_GB_MONTH: Final = 0.10
 """From RunPod's price list; the API does not give it."""
+PACE: Final = Pace()
 CLOUDS: Final = ("secure", "community")
 PHASES: Final = {"RUNNING": Phase.RUNNING, "EXITED": Phase.STOPPED, "ERROR": Phase.STOPPED}
 DETAILS: Final = {"EXITED": "it was stopped: out of credit or by hand", "ERROR": "its container failed"}
@@ -64,8 +69,14 @@ class _Pod(msgspec.Struct):
     disk: int | None = None
 
 
+class _Pagination(msgspec.Struct, rename="camel"):
+    next_cursor: str | None = None
+    has_next_page: bool = False
+
+
 class _Pods(msgspec.Struct):
     pods: list[_Pod]
+    pagination: _Pagination | None = None
 
 
 class _Charge(msgspec.Struct, rename="camel"):
@@ -83,11 +94,15 @@ class RunPod:
 
     spec: Spec
     api: rest.Api
-    create_interval_s: float = 0.0
+    pace: Pace = PACE
 
     @property
     def end_command(self) -> str:
-        return rest.delete_command(shlex.quote(f"{self.api.endpoint}/v2/pods/") + "$RUNPOD_POD_ID", "RUNPOD_API_KEY")
+        """Users report that REST refuses a pod's own key, and that GraphQL takes it."""
+        url = shlex.quote(self.api.endpoint)
+        mutation = r"""'{"query":"mutation{podTerminate(input:{podId:\"'$RUNPOD_POD_ID'\"})}"}'"""
+        requests = ("DELETE", f"{url}/v2/pods/$RUNPOD_POD_ID", "''"), ("POST", f"{url}/graphql", mutation)
+        return rest.end_command("RUNPOD_API_KEY", *requests)
 
     async def identified(self) -> tuple[RunPod, Account]:
         """The API does not say whose a key is."""
@@ -99,7 +114,10 @@ class RunPod:
         charges = self.api.decoded(await self.api.send("GET", "/v2/billing/pods"), _Bill).records
         return {one.pod_id for one in charges if one.total_amount > 0}
 
-    async def offers(self) -> list[Offer]:
+    async def credit(self) -> float | None:
+        return None
+
+    async def offers(self, search: Search) -> list[Offer]:
         wanted = self.spec.options.get("cloud", "secure")
         offers = [offer for cloud in CLOUDS if wanted in (cloud, "any") for offer in await self._offers(cloud)]
         return sorted(offers, key=lambda offer: offer.price_per_hour)
@@ -136,13 +154,30 @@ class RunPod:
         return Made(pod.id, _billed(pod) or current.price_per_hour)
 
     async def machines(self, prefix: str) -> list[Machine]:
-        pods = self.api.decoded(await self.api.send("GET", "/v2/pods"), _Pods).pods
+        try:
+            async with asyncio.timeout(CALL_TIMEOUT_S):
+                pods = await self._pods()
+        except TimeoutError:
+            raise self.api.unusable(f"its list did not end within {CALL_TIMEOUT_S:g} s") from None
         return [_machine(pod) for pod in pods if pod.name.startswith(prefix) and pod.status != "TERMINATED"]
 
     async def delete(self, machine_id: str) -> None:
         answer = await self.api.send("DELETE", f"/v2/pods/{quote(machine_id, safe='')}")
         if answer.status not in (200, 204, 404):
             raise self.api.failure(answer)
+
+    async def _pods(self) -> list[_Pod]:
+        found: dict[str, _Pod] = {}
+        query, cursors = dict[str, str](), set[str]()
+        while True:
+            page = self.api.decoded(await self.api.send("GET", "/v2/pods", query=query), _Pods)
+            found |= {pod.id: pod for pod in page.pods}
+            if page.pagination is None or not page.pagination.has_next_page:
+                return list(found.values())
+            if not (cursor := page.pagination.next_cursor) or cursor in cursors:
+                raise self.api.unusable(f"its list broke off after {len(found)} pods")
+            query["cursor"] = cursor
+            cursors.add(cursor)
 
     async def _offers(self, cloud: str) -> list[Offer]:
         spec = self.spec

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from ringraft.gpu_models import memory_gb
@@ -21,8 +21,10 @@ from ringraft.pools.providers.base import (
     NotMade,
     Offer,
     Outcome,
+    Pace,
     Phase,
     ProviderError,
+    Search,
     Start,
     Unknown,
     fingerprint,
@@ -38,13 +40,18 @@ STOP_TIMEOUT_S: Final = 300
 LOG_DIRECTORY: Final = ".local/state/ringraft/slurm"
 """Within the home directory."""
 LOG_DAYS: Final = 7
+LOCAL_PACE: Final = Pace(empty_list_s=1800)
+SSH_PACE: Final = Pace(create_s=2, delete_s=2, list_s_min=10, list_s_max=300, empty_list_s=1800, search_s_max=900)
+"""Each call is a login, and sites ban frequent ones. A worker joins and leaves without a list."""
 NO_GRES: Final = "node"
 """The id of an offer that adds no ``--gres``. Any other id is the value of that option."""
 
-WHO: Final = 'echo "User = $(id -u)"; echo "Login = $(uname -n)"; scontrol show config 2>/dev/null; true'
+WHO: Final = 'echo "User = $(id -u)"; echo "Login = $(uname -n)"; scontrol show config 2>/dev/null'
 FACTS: Final = re.compile(r"^(User|Login|ClusterName|SlurmctldHost\[0\]|SlurmctldPort) *= (\S+)", re.MULTILINE)
 
 LIST_FORMAT: Final = "job|%i|%T|%N|%r|%j"
+LIST: Final = ("squeue", "--me", "--all", "--states=all", f"--format={LIST_FORMAT}")
+"""``squeue --jobs`` fails for a job that is gone, and sacct may be off."""
 LIST_HEADER: Final = "job|JOBID|STATE|"
 """Its absence shows that something other than squeue has answered."""
 LISTED: Final = re.compile(r"^job\|(\d+)\|([A-Z_]+)\|([^|\n]*)\|([^|\n]*)\|(\S+)$", re.MULTILINE)
@@ -102,21 +109,30 @@ class Slurm:
     """A pool's access to a Slurm cluster."""
 
     spec: Spec
-    create_interval_s: float = 0.0
     end_command: str = ""
+    listed: str | None = None
+    """What squeue printed in the login that identified the account."""
+
+    @property
+    def pace(self) -> Pace:
+        return SSH_PACE if self._ssh else LOCAL_PACE
 
     async def identified(self) -> tuple[Slurm, Account]:
         """The user at a Slurm. Where scontrol does not say which Slurm it is, the host stands for it."""
-        said = await slurm_commands.run(("/bin/sh", "-c", WHO), self._ssh, program="scontrol")
-        facts = dict(FACTS.findall(said))
+        said = await slurm_commands.run(("/bin/sh", "-c", f"{WHO}; {shlex.join(LIST)}"), self._ssh, program="squeue")
+        who, header, jobs = said.partition(LIST_HEADER)
+        facts = dict(FACTS.findall(who))
         if "ClusterName" in facts:
             facts.pop("Login", None)
-        return self, (fingerprint("slurm", *sorted(facts.items())),)
+        return replace(self, listed=header + jobs), (fingerprint("slurm", *sorted(facts.items())),)
 
     async def billed(self) -> Collection[str]:
         return ()
 
-    async def offers(self) -> list[Offer]:
+    async def credit(self) -> float | None:
+        return None
+
+    async def offers(self, search: Search) -> list[Offer]:
         """What Slurm would accept. It finds most impossible requests here, before anything waits."""
         gres = await self._gres()
         said = await self._run(*self._sbatch(gres), "--test-only", script="#!/bin/sh\n")
@@ -144,8 +160,7 @@ class Slurm:
         return Unknown(ProviderError(Cause.UNAVAILABLE, f"sbatch printed no job id ({quoted(said, start.secrets)})"))
 
     async def machines(self, prefix: str) -> list[Machine]:
-        # squeue --jobs fails for a job that is gone, and sacct may be off.
-        said = await self._run("squeue", "--me", "--all", "--states=all", f"--format={LIST_FORMAT}")
+        said = await self._run(*LIST) if self.listed is None else self.listed
         if LIST_HEADER not in said:
             message = f"squeue printed no list ({quoted(said)}); check that it works on {self._ssh or 'the leader'}"
             raise ProviderError(Cause.UNAVAILABLE, message)

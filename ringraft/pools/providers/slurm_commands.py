@@ -32,6 +32,8 @@ SSH_OPTIONS: Final = ("-T", "-a", "-x", "-o", "BatchMode=yes", "-o", "ConnectTim
 OUTPUT_MARK: Final = "ringraft-output"
 """Separates a command's output from what the login's profile prints."""
 QUOTA_WAIT_S: Final = 60.0
+REFUSED_WAIT_S: Final = 900.0
+"""Sites ban an address after a few failed logins within minutes."""
 
 _SSH_REFUSED: Final = re.compile(r"Permission denied \(|Host key verification failed|Too many authentication failures")
 _UNREACHED: Final = re.compile(
@@ -75,8 +77,7 @@ async def run(
                 *words, stdin=given, stdout=pipe, stderr=pipe, env=environment, cwd="/", start_new_session=True
             )
     except OSError as error:
-        fix = "install it on every voter" + ("" if ssh else ", or name a login node in slurm.ssh")
-        raise NotDone(Cause.REQUEST, f"{words[0]} cannot be run on the leader ({error.strerror}); {fix}") from None
+        raise _not_installed(words[0], ssh, error.strerror) from None
     try:
         async with asyncio.timeout(COMMAND_TIMEOUT_S):
             raw = await process.communicate()
@@ -98,7 +99,9 @@ def _failure(program: str, ssh: str | None, code: int, errors: str, secrets: Seq
     said = quoted(" ".join(errors.splitlines()[-3:]), secrets) or f"exit code {code}"
     if _SSH_REFUSED.search(errors):
         fix = f"make `ssh {ssh} true` work without a question, for the user that runs ringraft on every voter"
-        return NotDone(Cause.KEY, f"cannot log in to {ssh} ({said}); {fix}")
+        return NotDone(Cause.KEY, f"cannot log in to {ssh} ({said}); {fix}", REFUSED_WAIT_S)
+    if code == 127 and ssh is None:
+        return _not_installed(program, ssh, said)
     if code == 127:
         return NotDone(Cause.REQUEST, f"{program} is not found on {ssh} ({said}); put it on the PATH of ssh commands")
     if _UNREACHED.search(errors):
@@ -112,6 +115,11 @@ def _failure(program: str, ssh: str | None, code: int, errors: str, secrets: Seq
         fix = "check gpu, gpu_count, slurm.partition, slurm.time and slurm.options against sinfo"
         return NotDone(Cause.REQUEST, f"Slurm refuses the job ({said}); {fix}")
     return _no_answer(program, ssh, said)
+
+
+def _not_installed(program: str, ssh: str | None, said: str | None) -> NotDone:
+    fix = "install it on every voter" + ("" if ssh else ", or name a login node in slurm.ssh")
+    return NotDone(Cause.REQUEST, f"{program} cannot be run on the leader ({said}); {fix}")
 
 
 def _no_answer(program: str, ssh: str | None, said: str) -> ProviderError:

@@ -32,6 +32,10 @@ _LINE = r"^[^\x00-\x1f\x7f]+$"
 _OPTION = r"^--[a-z][a-z-]*(=[^\x00-\x1f\x7f]*)?$"
 _SLURM_TIME = r"^(\d{1,6}(:\d\d?){0,2}|\d{1,3}-\d\d?(:\d\d?){0,2})$"
 
+SSH: Final = Field(
+    schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
+    "The login node. Without it, sbatch runs on the leader.",
+)
 _SLURM: Final = {
     "partition": Field(schema.String(128, 1, r"^[\w.,+-]+$", "a partition's name"), "Default: the cluster's."),
     "time": Field(
@@ -49,10 +53,7 @@ _SLURM: Final = {
         schema.Array(schema.String(TEXT_CHARS_MAX, 1, _LINE, "one line for the shell"), OPTIONS_MAX),
         "Shell commands that run before the worker, such as module load.",
     ),
-    "ssh": Field(
-        schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
-        "The login node. Without it, sbatch runs on the leader.",
-    ),
+    "ssh": SSH,
 }  # fmt: skip
 
 FIELDS: Final[Mapping[str, Field]] = {

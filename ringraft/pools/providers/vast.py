@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shlex
 from collections.abc import Collection
 from contextlib import suppress
@@ -23,8 +24,10 @@ from ringraft.pools.providers.base import (
     NotMade,
     Offer,
     Outcome,
+    Pace,
     Phase,
     ProviderError,
+    Search,
     Start,
     fingerprint,
     quoted,
@@ -33,7 +36,10 @@ from ringraft.pools.providers.spec import Spec
 from ringraft.state.gpu_names import REPORTED_SHARE_MIN, is_named, parse_gpu_name
 
 COMMAND_CHARS_MAX: Final = 4048
-OFFERS_MAX: Final = 200
+PACE: Final = Pace(create_s=4.5, delete_s=3.1, search_s_max=600, rows_per_day=10_000)
+"""An account may search 20,000 rows a day. The rest is left to its owner, and to a new leader."""
+DEAR_ROWS: Final = 2
+"""Enough to name the lowest price, when no offer is within the limit."""
 PAGE_SIZE: Final = 25
 PAGE_INTERVAL_S = 1.0
 """The rate limit of the list."""
@@ -51,9 +57,13 @@ USERS_MAX: Final = 16
 STOPPED: Final = {
     "exited": "its container has exited",
     "stopped": "it was stopped: outbid, out of credit or by hand",
-    "offline": "its host is offline",
-    "unknown": "its host does not answer",
 }
+SILENT: Final = {"offline": "its host is offline", "unknown": "Vast.ai has had no recent heartbeat from its host"}
+WRONG_IMAGE: Final = re.compile(r"manifest unknown|manifest for \S+ not found|pull access denied|invalid reference")
+BROKEN_HOST: Final = re.compile(r"OCI runtime \w+ failed|Error response from daemon|no space left on device")
+"""A container that cannot start keeps the status of one that is loading. Only Docker's text tells."""
+TAKEN: Final = re.compile(r"no_such_ask|GPU conflict")
+"""The search goes on listing offers that are rented."""
 
 Price = Annotated[float, msgspec.Meta(ge=0)]
 
@@ -63,6 +73,12 @@ _users: dict[tuple[str, str], Account] = {}
 
 class _User(msgspec.Struct):
     id: int
+
+
+class _Funds(msgspec.Struct):
+    credit: float | None = None
+    """Vast.ai's own client reads it, but its reference does not promise it."""
+    balance: float | None = None
 
 
 class _Offer(msgspec.Struct):
@@ -120,12 +136,12 @@ class Vast:
 
     spec: Spec
     api: rest.Api
-    create_interval_s: float = 4.5
+    pace: Pace = PACE
 
     @property
     def end_command(self) -> str:
         url = shlex.quote(f"{self.api.endpoint}/api/v0/instances/") + "$CONTAINER_ID/"
-        return rest.delete_command(url, "CONTAINER_API_KEY")
+        return rest.end_command("CONTAINER_API_KEY", ("DELETE", url, "{}"))
 
     async def identified(self) -> tuple[Vast, Account]:
         """A key that may not read its user is known by its own fingerprint alone."""
@@ -135,7 +151,7 @@ class Vast:
                 _users.clear()
             with suppress(ProviderError, TimeoutError):
                 async with asyncio.timeout(USER_TIMEOUT_S):
-                    answer = await api.send("GET", "/api/v0/users/current")
+                    answer = await api.send("GET", "/api/v0/users/current/")
                 is_refused = answer.status in (401, 403, 404)
                 _users[api.endpoint, key] = () if is_refused else (fingerprint("vast", api.decoded(answer, _User).id),)
         return replace(self, api=api), (key, *_users.get((api.endpoint, key), ()))
@@ -143,8 +159,19 @@ class Vast:
     async def billed(self) -> Collection[str]:
         return ()
 
-    async def offers(self) -> list[Offer]:
-        answer = await self.api.send("POST", "/api/v0/bundles/", body=self._search(await self._gpu_names()))
+    async def credit(self) -> float | None:
+        funds = self.api.decoded(await self.api.send("GET", "/api/v0/users/current/"), _Funds)
+        return None if funds.credit is None else funds.credit + (funds.balance or 0)
+
+    async def offers(self, search: Search) -> list[Offer]:
+        names = await self._gpu_names()
+        found = await self._offers(names, search)
+        if found or not search.is_within_limit:
+            return found
+        return await self._offers(names, Search(DEAR_ROWS, avoided_hosts=search.avoided_hosts))
+
+    async def _offers(self, names: list[str], search: Search) -> list[Offer]:
+        answer = await self.api.send("POST", "/api/v0/bundles/", body=self._query(names, search))
         offers = []
         for raw in self.api.decoded(answer, _Offers).offers:
             try:
@@ -181,7 +208,7 @@ class Vast:
             return Made(str(msgspec.json.decode(answer.body, type=_Created).new_contract), offer.price_per_hour)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             failure = self.api.failure(answer)
-        if failure.cause is Cause.REQUEST and (answer.status in (404, 410) or "no_such_ask" in answer.said):
+        if failure.cause is Cause.REQUEST and (answer.status in (404, 410) or TAKEN.search(answer.said)):
             failure = ProviderError(Cause.OFFER_GONE, f"offer {offer.id} is gone; ringraft tries another")
         return rest.failed_create(failure, answer)
 
@@ -215,10 +242,11 @@ class Vast:
         fix = f"did you mean {quoted(near)}?" if near else "write gpu as Vast.ai's search page does, such as RTX 4090"
         raise ProviderError(Cause.REQUEST, f"Vast.ai has no GPU named {self.spec.gpu!r}; {fix}")
 
-    def _search(self, names: list[str]) -> dict[str, Any]:
+    def _query(self, names: list[str], search: Search) -> dict[str, Any]:
         spec, options = self.spec, self.spec.options
         traffic = {"lte": options.get("traffic_price_max_per_gb", TRAFFIC_PRICE_MAX_PER_GB)}
-        search = {
+        column, factor = ("min_bid", BID_FACTOR) if options.get("interruptible") else ("dph_total", 1)
+        query = {
             "type": "bid" if options.get("interruptible") else "ondemand",
             "rentable": {"eq": True},
             "rented": {"eq": False},
@@ -230,16 +258,20 @@ class Vast:
             "inet_down_cost": traffic,
             "disk_space": {"gte": spec.disk_gb},
             "allocated_storage": spec.disk_gb,
-            "order": [["dph_total", "asc"], ["score", "desc"]],
-            "limit": OFFERS_MAX,
+            "order": [[column, "asc"], ["score", "desc"]],
+            "limit": search.rows,
         }
+        if search.is_within_limit and spec.price_max_per_hour is not None:
+            query[column] = {"lte": spec.price_max_per_hour / factor}
+        if hosts := [int(name) for name in search.avoided_hosts if name.isdecimal()]:
+            query["machine_id"] = {"notin": hosts}
         if options.get("verified", True):
-            search["verified"] = {"eq": True}
+            query["verified"] = {"eq": True}
         if spec.cuda:
-            search["cuda_max_good"] = {"gte": float(spec.cuda)}
+            query["cuda_max_good"] = {"gte": float(spec.cuda)}
         if size_gb := parse_gpu_name(spec.gpu).memory_gb:
-            search["gpu_ram"] = {"gte": int(REPORTED_SHARE_MIN * size_gb * MB_PER_GB)}
-        return search
+            query["gpu_ram"] = {"gte": int(REPORTED_SHARE_MIN * size_gb * MB_PER_GB)}
+        return query
 
     def _offer(self, one: _Offer) -> Offer:
         disk = one.storage_cost * self.spec.disk_gb / rest.HOURS_PER_MONTH
@@ -287,9 +319,21 @@ def _vram_gb(offer: _Offer) -> float:
 
 
 def _machine(one: _Instance) -> Machine:
-    reason = STOPPED.get("stopped" if one.intended_status == "stopped" else one.actual_status or "")
-    phase = Phase.STOPPED if reason else Phase.RUNNING if one.actual_status == "running" else Phase.STARTING
+    phase, reason = _phase(one)
     said = "" if phase is Phase.RUNNING else quoted(one.status_msg or "")
     price = round(one.dph_total, rest.PRICE_DIGITS) if one.dph_total else None
-    detail = "; ".join(filter(None, (reason, said)))
-    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail)
+    detail, is_stuck = "; ".join(filter(None, (reason, said))), phase is Phase.STOPPED and WRONG_IMAGE.search(said)
+    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail, bool(is_stuck))
+
+
+def _phase(one: _Instance) -> tuple[Phase, str]:
+    status, said = "stopped" if one.intended_status == "stopped" else one.actual_status or "", one.status_msg or ""
+    if status == "running":
+        return Phase.RUNNING, ""
+    if status in SILENT:
+        return Phase.SILENT, SILENT[status]
+    if WRONG_IMAGE.search(said):
+        return Phase.STOPPED, "its image cannot be pulled, so check image in pool.yaml"
+    if BROKEN_HOST.search(said):
+        return Phase.STOPPED, "its host cannot start the container"
+    return (Phase.STOPPED, STOPPED[status]) if status in STOPPED else (Phase.STARTING, "")

@@ -6,7 +6,7 @@ leader believes: no request beyond a pool's limits or on a stale view, and no wa
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -47,6 +47,8 @@ ENDED_MAX = 20
 AVOIDED_MAX = 256
 DISTRUSTED_HOST_MS = 90 * 86_400_000
 """How long the host of a distrusted worker is avoided, which is longer than a run."""
+PRUNES_SINCE = 8
+"""Since this version, a join token goes with the last record of its machine, and a long avoidance outlasts brief ones."""
 PRICE_MICROS_MAX = 100_000 * MICROS
 SPENT_MICROS_MAX = 1 << 55
 WAIT_MS_MAX = 1 << 40
@@ -287,11 +289,12 @@ def move(tables: PoolTables, op: ops.MoveMachine, at: EntryContext) -> Decision 
     if op.state in LEAVING:
         records |= _drained(tables, machine, at)
     if op.setback is not None:
-        pool = _after_setback(pool, op.setback, why, at)
+        pool = _after_setback(pool, op.setback, why, at, tables.version)
         if pool.state != tables.pools[pool.name].state:
             events.append(("POOL_PAUSED", {"pool": pool.name, "by": "", "why": pool.why}))
     if op.state in (ENDED, REFUSED):
         records |= _without(tables, machine, at)
+        records |= _without_tokens(tables, (machine,) if op.state == REFUSED else pool.ended[: 1 - ENDED_MAX])
     if op.state == ENDED:
         cost = cost_of(machine, at.wall_ms)
         ended = (*pool.ended, replace(machine, capabilities=b"", purpose=b""))[-ENDED_MAX:]
@@ -312,9 +315,13 @@ def _may_move(machine: MachineRecord, state: str) -> bool:
     return state in MACHINE_STATES and MACHINE_STATES.index(state) > MACHINE_STATES.index(machine.state)
 
 
-def _after_setback(pool: PoolRecord, setback: Setback, why: str, at: EntryContext) -> PoolRecord:
+def _after_setback(pool: PoolRecord, setback: Setback, why: str, at: EntryContext, version: int) -> PoolRecord:
     avoided = [one for one in pool.avoided if one[1] > at.wall_ms and one[0] != setback.avoid]
-    avoided += [(setback.avoid, at.wall_ms + min(setback.avoid_ms, WAIT_MS_MAX))] if setback.avoid else []
+    known_ms = dict(pool.avoided).get(setback.avoid, 0) if version >= PRUNES_SINCE else 0
+    until_ms = max(known_ms, at.wall_ms + min(setback.avoid_ms, WAIT_MS_MAX))
+    avoided += [(setback.avoid, until_ms)] if setback.avoid else []
+    if version >= PRUNES_SINCE and len(avoided) > AVOIDED_MAX:
+        avoided.remove(min(avoided[:-1], key=lambda one: one[1]))
     pool = replace(
         pool,
         failed_requests=pool.failed_requests + setback.is_failed_request,
@@ -351,13 +358,20 @@ def of_distrust(tables: PoolTables, distrust: DistrustRecord, at: EntryContext) 
         records |= _drained(tables, machine, at)
     site, setback = tables.pools[machine.pool].order.site, Setback(avoid=machine.host, avoid_ms=DISTRUSTED_HOST_MS)
     pools = (one for _, one in sorted(tables.pools.items()) if one.order.site == site and machine.host)
-    return records | {("pool", one.name): _after_setback(one, setback, why, at) for one in pools}
+    return records | {("pool", one.name): _after_setback(one, setback, why, at, tables.version) for one in pools}
 
 
 def machine_of(tables: PoolTables, name: str) -> MachineRecord | None:
     """A worker's machine, also one of those that ended last."""
     ended = (one for _, pool in sorted(tables.pools.items()) for one in pool.ended if one.node_id == name)
     return tables.machines.get(name) or next(ended, None)
+
+
+def _without_tokens(tables: PoolTables, machines: Sequence[MachineRecord]) -> dict[RecordId, Any]:
+    """Remove the join tokens that a pool has made for these machines."""
+    makers = {(one.node_id, f"pool:{one.pool}") for one in machines if tables.version >= PRUNES_SINCE}
+    made = (one for one in tables.tokens.values() if one.role == JOIN and (one.node_id, one.by) in makers)
+    return {("token", token_id): None for token_id in sorted(one.token_id for one in made)} if makers else {}
 
 
 def of_copy(tables: PoolTables, formation_id: str, at: EntryContext) -> dict[RecordId, Any]:

@@ -48,6 +48,16 @@ async def test_offers_name_the_cheapest_price_when_none_is_within_the_limit(pool
     assert not await pools.all()
 
 
+async def test_offers_warn_of_all_that_can_be_known_before_the_pool_is_added(cluster, pools):
+    for name, node in cluster.nodes.items():
+        refusing = {"list": ProviderError(Cause.KEY, "there is no key")} if name == "n2" else {}
+        if node.pools is not None:
+            node.pools.provider_of = Market(cluster.clock, refusing=refusing, credit=9).access
+    warnings = (await pools.offers(POOL | {"budget": 50, "image": "torch:2.1-py3.10"}))["warnings"]
+    for words in (("Python 3.10",), ("CUDA",), ("voter n2", "there is no key"), ("$9.00", "about 5 hours")):
+        assert Naming(*words) in warnings
+
+
 async def test_settings_that_do_not_fit_a_start_command_are_refused(pools):
     with pytest.raises(ApiError, match="start command"):
         await pools.add(POOL | {"worker": {"pass_environment": ["X" * 100] * 20}})

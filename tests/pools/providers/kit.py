@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringraft.pools.providers.base import Provider, Start
+from ringraft.pools.providers.base import Provider, Search, Start
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import spec_of
 
@@ -18,4 +18,4 @@ def provider_of(server, **fields) -> Provider:
 
 
 async def rent(provider, label="ours-1", start=START):
-    return await provider.create((await provider.offers())[0], label, start)
+    return await provider.create((await provider.offers(Search()))[0], label, start)

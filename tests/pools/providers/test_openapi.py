@@ -19,7 +19,7 @@ import yaml
 from chaos.providers.market import Fault
 from chaos.providers.server import stand_in
 from ringraft.pools.providers import vast
-from ringraft.pools.providers.base import ProviderError
+from ringraft.pools.providers.base import ProviderError, Search
 from tests.pools.providers.kit import START, provider_of
 
 UNDOCUMENTED = {"/api/v0/gpu_names/unique/"}
@@ -59,6 +59,8 @@ class Reference:
         paths = {path.rstrip("/"): item for path, item in self.document["paths"].items()}
         operation = paths[exchange.route.rstrip("/")][exchange.method.lower()]
         parameters = {one["name"]: one["schema"] for one in map(self.resolved, operation.get("parameters", ()))}
+        # RunPod's live reference has the cursor; the copy in its docs repository may lag behind.
+        parameters.setdefault("cursor", {"type": "string"})
         for name, text in exchange.query.items():
             kind = self.resolved(parameters[name])["type"]
             value = int(text) if kind == "integer" else text.split(",") if kind == "array" else text
@@ -83,7 +85,7 @@ async def converse(server):
         provider_of(server),
         provider_of(server, gpu="A100 80GB", price_max_per_hour=2, **OPTIONS[server.provider]),
     ):
-        offer = (await provider.offers())[0]
+        offer = (await provider.offers(Search(is_within_limit=True, avoided_hosts=("100",))))[0]
         market.fail("create", Fault.RATE_LIMIT, Fault.NO_CREDIT)
         for number in range(4):
             await provider.create(offer, f"ours-{number}", START)
@@ -95,7 +97,7 @@ async def converse(server):
     await provider.billed()
     server.key_file.write_text("stand-in-wrong")
     await provider.identified()
-    for call in (provider.offers(), provider.machines("ours"), provider.create(offer, "ours-9", START)):
+    for call in (provider.offers(Search()), provider.machines("ours"), provider.create(offer, "ours-9", START)):
         with contextlib.suppress(ProviderError):
             await call
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from dataclasses import replace
 
 import pytest
@@ -12,9 +13,10 @@ from aiohttp import web
 from chaos.providers.market import Fault
 from chaos.providers.server import stand_in
 from ringraft.pools.providers import rest, vast
-from ringraft.pools.providers.base import Cause, Made, NotMade, Phase, ProviderError, Start, Unknown
+from ringraft.pools.providers.base import Cause, Made, NotMade, Phase, ProviderError, Search, Start, Unknown
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import spec_of
+from ringraft.release.stub import PYTHON_VARIABLE
 from tests.pools.providers.kit import POOL, START, TOKEN, provider_of, rent
 from tests.waiting import eventually
 
@@ -39,7 +41,7 @@ async def test_a_machine_is_made_listed_at_its_offers_price_and_deleted(server):
     provider = provider_of(server)
     server.market.rent("theirs")
     server.market.rent("")
-    offer = (await provider.offers())[0]
+    offer = (await provider.offers(Search()))[0]
     made = await provider.create(offer, "ours-1", START)
     assert made == Made(made.id, offer.price_per_hour)
     [listed] = await provider.machines("ours-")
@@ -52,7 +54,7 @@ async def test_a_machine_is_made_listed_at_its_offers_price_and_deleted(server):
 
 
 async def test_the_price_is_that_of_all_gpus_and_the_disk(server):
-    offers = await provider_of(server, gpu_count=2, disk_gb=360, cuda="12.0").offers()
+    offers = await provider_of(server, gpu_count=2, disk_gb=360, cuda="12.0").offers(Search())
     assert offers[0].price_per_hour == pytest.approx({"vast": 0.60 + 0.09, "runpod": 0.78 + 0.05}[server.provider])
     assert [offer.price_per_hour for offer in offers] == sorted(offer.price_per_hour for offer in offers)
 
@@ -69,19 +71,19 @@ async def test_the_price_is_that_of_all_gpus_and_the_disk(server):
     ],
 )
 async def test_a_gpu_is_found_by_any_of_its_names(server, typed, vram_gb):
-    offers = await provider_of(server, gpu=typed).offers()
+    offers = await provider_of(server, gpu=typed).offers(Search())
     assert len({offer.gpu for offer in offers}) == 1
     assert offers[0].vram_gb == vram_gb
 
 
 async def test_an_unknown_gpu_names_the_nearest(server):
-    error = await failure_of(provider_of(server, gpu="RTX 4099").offers())
+    error = await failure_of(provider_of(server, gpu="RTX 4099").offers(Search()))
     assert error.cause is Cause.REQUEST
     assert "did you mean RTX 4090?" in str(error)
 
 
 async def test_a_host_whose_driver_is_too_old_for_the_image_is_not_offered(server):
-    assert await provider_of(server, image="nvidia/cuda:13.1.0-base-ubuntu24.04").offers() == []
+    assert await provider_of(server, image="nvidia/cuda:13.1.0-base-ubuntu24.04").offers(Search()) == []
 
 
 async def test_an_offer_above_the_limit_is_shown_and_never_rented(server):
@@ -94,7 +96,7 @@ async def test_an_offer_above_the_limit_is_shown_and_never_rented(server):
 @only_runpod
 async def test_a_list_price_that_rose_after_the_offer_is_not_paid(server):
     provider = provider_of(server)
-    [offer] = await provider.offers()
+    [offer] = await provider.offers(Search())
     server.market.price_factor = 2
     assert isinstance(await provider.create(offer, "ours-1", START), NotMade)
     assert server.count("create") == 0
@@ -115,6 +117,7 @@ async def test_a_price_above_the_offer_is_reported(server):
         (Fault.BAD_GATEWAY_AFTER, Unknown, Cause.UNAVAILABLE, 1),
         (Fault.DROP_AFTER, Unknown, Cause.UNAVAILABLE, 1),
         (Fault.EMPTY_AFTER, Unknown, Cause.UNAVAILABLE, 1),
+        (Fault.FAILURE_AFTER, Unknown, Cause.UNAVAILABLE, 1),
         (Fault.REDIRECT, Unknown, Cause.UNAVAILABLE, 0),
         (Fault.RATE_LIMIT, NotMade, Cause.RATE_LIMIT, 0),
         (Fault.NO_CREDIT, NotMade, Cause.CREDIT, 0),
@@ -131,7 +134,7 @@ async def test_a_failed_create_is_sent_once_and_is_certain_only_if_refused(serve
 @only_vast
 async def test_a_create_that_times_out_is_unknown(server, monkeypatch):
     provider = provider_of(server)
-    offer = (await provider.offers())[0]
+    offer = (await provider.offers(Search()))[0]
     server.market.fail("create", Fault.HANG_AFTER)
     monkeypatch.setattr(rest, "REQUEST_TIMEOUT_S", 0.2)
     outcome = await provider.create(offer, "ours-1", START)
@@ -140,7 +143,7 @@ async def test_a_create_that_times_out_is_unknown(server, monkeypatch):
 
 
 async def test_a_create_that_cannot_connect_is_not_made(server):
-    offer = (await provider_of(server).offers())[0]
+    offer = (await provider_of(server).offers(Search()))[0]
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         server.url = f"http://127.0.0.1:{closed.getsockname()[1]}"
@@ -151,7 +154,7 @@ async def test_a_create_that_cannot_connect_is_not_made(server):
 
 async def test_an_offer_that_was_taken_is_gone(server):
     provider = provider_of(server)
-    offer = (await provider.offers())[0]
+    offer = (await provider.offers(Search()))[0]
     server.market.is_sold_out = True
     outcome = await provider.create(offer, "ours-1", START)
     assert (type(outcome), outcome.error.cause) == (NotMade, Cause.OFFER_GONE)
@@ -160,7 +163,7 @@ async def test_an_offer_that_was_taken_is_gone(server):
 @only_vast
 async def test_a_bid_that_loses_has_made_a_stopped_machine(server):
     provider = provider_of(server, vast={"interruptible": True})
-    offer = (await provider.offers())[0]
+    offer = (await provider.offers(Search()))[0]
     assert offer.price_per_hour == pytest.approx(offer.bid_per_hour + 0.01)
     server.market.price_factor = 2
     assert isinstance(await provider.create(offer, "ours-1", START), Made)
@@ -182,7 +185,7 @@ async def test_a_stopped_machine_stays_listed(server):
 
 async def test_the_list_has_all_pages(server):
     labels = [server.market.rent(f"ours-{number}").label for number in range(60)]
-    server.market.fail("list", None, Fault.RATE_LIMIT)
+    server.market.fail("list", None, *[Fault.RATE_LIMIT] * (server.provider == "vast"))
     assert [one.label for one in await provider_of(server).machines("ours")] == labels
 
 
@@ -190,7 +193,7 @@ async def test_the_list_has_all_pages(server):
 async def test_a_list_whose_last_page_fails_is_an_error(server, fault):
     for number in range(30):
         server.market.rent(f"ours-{number}")
-    server.market.fail("list", *([None] if server.provider == "vast" else []), fault)
+    server.market.fail("list", None, fault)
     assert (await failure_of(provider_of(server).machines("ours"))).cause is Cause.UNAVAILABLE
 
 
@@ -202,11 +205,11 @@ async def test_a_refused_deletion_is_an_error(server):
 
 async def test_a_wrong_key_is_named_by_every_call_and_a_new_one_needs_no_restart(server):
     provider = provider_of(server)
-    offer, rental = (await provider.offers())[0], server.market.rent("ours-1")
+    offer, rental = (await provider.offers(Search()))[0], server.market.rent("ours-1")
     server.key_file.write_text("stand-in-wrong")
     outcome = await provider.create(offer, "ours-2", START)
     assert isinstance(outcome, NotMade)
-    calls = (provider.offers(), provider.machines("ours"), provider.delete(str(rental.id)))
+    calls = (provider.offers(Search()), provider.machines("ours"), provider.delete(str(rental.id)))
     for error in [outcome.error, *[await failure_of(call) for call in calls]]:
         assert error.cause is Cause.KEY
         assert str(server.key_file) in str(error)
@@ -258,7 +261,7 @@ async def test_an_identified_provider_keeps_its_key_and_does_not_show_it(server)
 @only_vast
 async def test_an_unusable_key_file_sends_nothing(server, content, said):
     server.key_file.unlink() if content is None else server.key_file.write_text(content)
-    error = await failure_of(provider_of(server).offers())
+    error = await failure_of(provider_of(server).offers(Search()))
     assert (error.cause, server.exchanges) == (Cause.KEY, [])
     assert said in str(error)
     assert "abc" not in str(error)
@@ -267,7 +270,7 @@ async def test_an_unusable_key_file_sends_nothing(server, content, said):
 async def test_a_missing_setting_names_itself(server):
     name = server.provider
     provider = open_provider(spec_of({"provider": name, **POOL}), credentials={}, endpoints={name: server.url})
-    assert f"scaling.credentials: {{{name}: FILE}}" in str(await failure_of(provider.offers()))
+    assert f"scaling.credentials: {{{name}: FILE}}" in str(await failure_of(provider.offers(Search())))
 
 
 @pytest.fixture
@@ -292,7 +295,7 @@ async def test_an_error_that_quotes_the_request_shows_neither_key_nor_token(serv
         said = f"bad\x1b[2J {request.headers['Authorization']} {await request.text()} {TOKEN[3:25]}"
         return web.json_response({"msg": said}, status=400)
 
-    offer = (await provider_of(server).offers())[0]
+    offer = (await provider_of(server).offers(Search()))[0]
     message = str((await (await answering(echo)).create(offer, "ours-1", START)).error)
     assert "ours-1" in message
     assert message.isprintable()
@@ -317,11 +320,63 @@ async def test_a_list_that_looks_empty_and_is_not_is_an_error(answering, page):
     assert (await failure_of((await answering(answer)).machines("ours"))).cause is Cause.UNAVAILABLE
 
 
+@only_runpod
+@pytest.mark.parametrize("cursor", [None, "the same"])
+async def test_a_list_whose_pages_lead_nowhere_is_an_error(answering, cursor):
+    async def answer(request):
+        return web.json_response({"pods": [], "pagination": {"hasNextPage": True, "nextCursor": cursor}})
+
+    assert "broke off" in str(await failure_of((await answering(answer)).machines("ours")))
+
+
+@only_vast
+async def test_an_offer_that_is_rented_and_still_listed_is_gone(server):
+    await rent(provider_of(server))
+    outcome = await rent(provider_of(server), "ours-2")
+    assert "GPU conflict" in server.exchanges[-1].answer["msg"]
+    assert (type(outcome), outcome.error.cause) == (NotMade, Cause.OFFER_GONE)
+
+
+@only_vast
+@pytest.mark.parametrize("options", [{}, {"interruptible": True}])
+async def test_a_search_leaves_out_dear_and_avoided_hosts_and_still_names_the_lowest_price(server, options):
+    first, second, third, *_ = await provider_of(server, vast=options).offers(Search())
+    search = Search(is_within_limit=True, avoided_hosts=(first.host,))
+    limit = (third.bid_per_hour or third.price_per_hour) - 0.001
+    assert await provider_of(server, vast=options, price_max_per_hour=limit).offers(search) == [second]
+    assert await provider_of(server, vast=options, price_max_per_hour=0.01).offers(search) == [second, third]
+
+
+@only_vast
+async def test_a_used_up_quota_is_waited_for(server):
+    server.market.now_s = lambda: 0
+    for _ in range(40):
+        await provider_of(server).offers(Search(500))
+    error = await failure_of(provider_of(server).offers(Search()))
+    assert (error.cause, error.retry_after_s) == (Cause.RATE_LIMIT, 3600) and "search_quota_exceeded" in str(error)
+
+
+@only_vast
+async def test_a_path_without_its_last_slash_does_nothing(server):
+    rental = server.market.rent("ours-1")
+    assert (await provider_of(server).api.send("DELETE", f"/api/v0/instances/{rental.id}")).status == 308
+    assert server.market.rentals and await provider_of(server).credit() == server.market.credit
+
+
+@only_vast
+@pytest.mark.parametrize("said", ["Setting up libgpg-error0:amd64", "a1b2c3: Retrying in 5 seconds"])
+async def test_a_machine_that_is_still_loading_has_not_failed(server, said):
+    server.market.rent("ours-1").failure = said
+    assert [one.phase for one in await provider_of(server).machines("ours")] == [Phase.STARTING]
+
+
 @pytest.mark.process
-@pytest.mark.parametrize("name", ["vast", "runpod"])
-async def test_a_machine_runs_its_command_without_the_accounts_key_and_can_end_itself(name, tmp_path):
+@pytest.mark.parametrize(("name", "takes_own_key"), [("vast", True), ("runpod", True), ("runpod", False)])
+async def test_a_machine_without_curl_and_without_the_accounts_key_can_end_itself(name, takes_own_key, tmp_path):
     with stand_in(name, tmp_path) as server:
         provider, other = provider_of(server), server.market.rent("theirs")
-        made = await rent(provider, start=Start(f"env > variables; {provider.end_command}"))
+        server.market.takes_own_key, server.market.environment = takes_own_key, {PYTHON_VARIABLE: sys.executable}
+        made = await rent(provider, start=Start(f"env > variables; PATH=/nowhere; {provider.end_command}"))
         await asyncio.to_thread(eventually, lambda: list(server.market.rentals) == [other.id])
         assert server.market.key not in (tmp_path / "machines" / made.id / "variables").read_text()
+        assert server.count("terminate") == (not takes_own_key)

@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from ringraft.pools.providers import slurm, slurm_commands
-from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Phase, ProviderError, Start, Unknown
+from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Phase, ProviderError, Search, Start, Unknown
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import spec_of
 from tests.integration.cluster import ROOT
@@ -65,7 +65,7 @@ async def test_a_job_gets_only_its_own_and_is_told_before_it_ends(site, monkeypa
         "setup": ["export SET='up here'"],
     }
     provider = provider_of(options | login, gpu="RTX 4090")
-    [offer] = await provider.offers()
+    [offer] = await provider.offers(Search())
     assert (offer.id, offer.cpus, offer.price_per_hour) == ("gpu:rtx_4090:1", 1, 0)
     start = start_of(
         f'out={tmp_path}/$SLURM_JOB_ID; trap "echo stopped >> $out; exit" TERM; '
@@ -128,14 +128,14 @@ async def test_a_job_that_waits_for_its_turn_is_not_stuck(site):
 async def test_a_request_that_slurm_refuses_is_not_made(site, options, fields, said):
     provider = provider_of(options, **fields)
     with pytest.raises(ProviderError, match=said) as caught:
-        await provider.offers()
+        await provider.offers(Search())
     outcome = await provider.create(Offer("gpu:3", "", 3, 0.0) if fields else PLAIN, "refused-1", start_of(WAITS))
     assert (caught.value.cause, type(outcome), outcome.error.cause) == (Cause.REQUEST, NotMade, Cause.REQUEST)
 
 
 async def test_an_unknown_gpu_lists_the_sites_names(site):
     with pytest.raises(ProviderError, match="no GPU named 'H100', only rtx_4090"):
-        await provider_of(gpu="H100").offers()
+        await provider_of(gpu="H100").offers(Search())
 
 
 async def test_an_avoided_host_is_not_used(site):

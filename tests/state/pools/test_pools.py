@@ -72,7 +72,17 @@ def test_a_pool_stays_small_and_keeps_its_whole_spend():
     queue.done(ops.SetPool("p", PoolOrder("runpod", 3, b"\x80")))
     record = queue.machine.tables.pools["p"]
     assert (len(record.ended), len(record.avoided)) == (ENDED_MAX, AVOIDED_MAX)
+    assert len(queue.machine.tables.tokens) == ENDED_MAX
     assert record.spent_micros == 100 * (AVOIDED_MAX + 5)
+
+
+def test_offers_that_were_taken_leave_no_token_and_do_not_crowd_out_a_bad_host():
+    queue = pool()
+    for number in range(AVOIDED_MAX + 5):
+        rent(queue, f"p-{number}")
+        setback = Setback(avoid=f"a{number if number > 1 else 0}", avoid_ms=10**6 if number else 10**9)
+        queue.done(ops.MoveMachine(f"p-{number}", "refused", "why", setback))
+    assert not queue.machine.tables.tokens and queue.machine.tables.pools["p"].avoided[0][0] == "a0"
 
 
 def test_a_pool_with_machines_cannot_move_to_another_site_or_be_changed_while_it_is_removed():
