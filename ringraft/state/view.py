@@ -136,8 +136,7 @@ def item(one: Item, token: int | None = None) -> WorkItem:
     if one.wait is not None and one.waiting:
         shown["waiting"] = one.waiting
     if spec.retries is not None:
-        counts = {"attempts_given_back": spec.retries.given_back, "releases_without_progress": restarts_of(one)}
-        shown |= {name: count for name, count in counts.items() if count}
+        _add_retries(shown, one, spec.retries.given_back)
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:
@@ -151,6 +150,13 @@ def _dataset(new: NewItem) -> ItemDataset:
     if new.has_state:
         shown["has_state"] = True
     return shown
+
+
+def _add_retries(shown: WorkItem, one: Item, given_back: int) -> None:
+    if given_back:
+        shown["attempts_given_back"] = given_back
+    if restarts := restarts_of(one):
+        shown["releases_without_progress"] = restarts
 
 
 def _checkpoint(saved: Checkpoint) -> ItemCheckpoint:

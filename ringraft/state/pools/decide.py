@@ -48,7 +48,7 @@ AVOIDED_MAX = 256
 DISTRUSTED_HOST_MS = 90 * 86_400_000
 """How long the host of a distrusted worker is avoided, which is longer than a run."""
 PRUNES_SINCE = 8
-"""Since this version, a join token goes with the last record of its machine, and a long avoidance outlasts brief ones."""
+"""Since this version, a join token goes with its machine's last record, and a long avoidance outlasts brief ones."""
 PRICE_MICROS_MAX = 100_000 * MICROS
 SPENT_MICROS_MAX = 1 << 55
 WAIT_MS_MAX = 1 << 40
