@@ -179,7 +179,7 @@ class FaultyProxy:
             "no_deletion": (b"?delete" in line or method == b"DELETE") and denied,
             "no_parts": b"?uploads" in line and denied,
         }
-        return next(filter(None, map(refusals.__getitem__, sorted(self.habits))), None)
+        return next((found for habit in sorted(self.habits) if (found := refusals[habit])), None)
 
     async def _pump(
         self, source: asyncio.StreamReader, target: asyncio.StreamWriter, client: asyncio.StreamWriter | None

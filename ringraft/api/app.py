@@ -43,7 +43,18 @@ from ringraft.api.server.review.steps import Steps
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
-from ringraft.api.training import datasets, elo, experiments, games, loops, models, plans, priorities, progress
+from ringraft.api.training import (
+    datasets,
+    elo,
+    experiments,
+    games,
+    loops,
+    models,
+    older_games,
+    plans,
+    priorities,
+    progress,
+)
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
 from ringraft.api.work import routes as work
@@ -157,7 +168,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[REVIEW] = Review(service, Steps(service, app, table))
     app[DISPATCHER] = Dispatcher(service, app[REVIEW])
     app[ELO_SYNC] = EloSync(service)
-    app[FILE_CHECK] = FileCheck(service)
+    app[FILE_CHECK], app[older_games.COUNTS] = FileCheck(service), {}
     app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
     app[release.PACKER] = release.Packer()
     app.on_cleanup.append(lambda app: app[release.PACKER].close())

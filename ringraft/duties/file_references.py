@@ -20,6 +20,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.pages import items_of
+from ringraft.state.training.volumes import volumes_of
 
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
@@ -27,6 +28,8 @@ SLICE_S: Final = 0.002
 """Time spent on scanning before yielding to the event loop."""
 PAGE_ITEMS: Final = 32
 """Items that are read from the state at once."""
+ITEMS_AT_ONCE: Final = 1000
+"""The same, where only trainings are looked at."""
 STAGE_TYPES: Final = frozenset({"selfplay", "training", "evaluation", "plan"})
 STAGE_INPUTS: Final = ("model", "candidate", "opponent", "files")
 """The fields of a game's item that name its inputs."""
@@ -103,18 +106,38 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
             yield from _of_item(item)
-            if (span := item.spec.new.span) is not None:
-                kind, by = OTHER if item.end else GAMES, f"older games in the window of item {item.spec.work_id}"
-                # A retry gets the window that the exclusions of then leave.
-                renewed = item if item.state is COMPLETED else datasets.with_current_window(tables, item)
-                first = min(span[1][0], (renewed.spec.new.span or span)[1][0])
-                window = _Window(first, span[2][0], kind, by)
+            if (window := _window_of(tables, item)) is not None:
                 trainings.setdefault(datasets.key_of(item.spec.new), []).append(window)
         after_seq = page[-1].spec.seq
         yield NOTHING
     for key in list(tables.datasets):
         yield from _of_windows(tables, key, trainings.get(key, ()))
     yield from _of_records(tables)
+
+
+def _window_of(tables: Tables, item: Item) -> _Window | None:
+    if (span := item.spec.new.span) is None:
+        return None
+    # A retry gets the window that the exclusions of then leave.
+    renewed = item if item.state is COMPLETED else datasets.with_current_window(tables, item)
+    first = min(span[1][0], (renewed.spec.new.span or span)[1][0])
+    by = f"older games in the window of item {item.spec.work_id}"
+    return _Window(first, span[2][0], OTHER if item.end else GAMES, by)
+
+
+async def needed_from(tables: Tables, key: str) -> int:
+    """The first position in a dataset that a window has: of its next trainings, or of one in the queue."""
+    firsts, after_seq = [], -1
+    while page := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
+        for item in (one for one in page if one.spec.new.span is not None and one.state is not COMPLETED):
+            if datasets.key_of(item.spec.new) == key and (window := _window_of(tables, item)) is not None:
+                firsts.append(window.first)
+        after_seq = page[-1].spec.seq
+        await asyncio.sleep(0)
+    if (dataset := tables.datasets.get(key)) is None:
+        return 0
+    sizes = _sizes(tables, dataset) | {datasets.default_size(tables)}
+    return min([*firsts, *(datasets.window_start(tables, dataset, size).items for size in sizes)])
 
 
 def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Iterator[Reference]:
@@ -166,6 +189,10 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
         yield _possible(_hex(lineage.files))
     for key, dataset in list(tables.datasets.items()):
         yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state))
+        for volume in volumes_of(tables, dataset):
+            yield Reference(
+                OTHER if volume.is_expired else GAMES, f"the list of older games of {key}", (volume.sha256.hex(),)
+            )
     for key, ancestry in list(tables.ancestries.items()):
         for _, number in ancestry.kept:
             if (kept := tables.generations.get((key, number))) is not None:

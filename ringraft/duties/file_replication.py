@@ -27,6 +27,7 @@ from ringraft.data.plan import (
 )
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.file_references import referenced
+from ringraft.duties.game_ages import GameAges
 from ringraft.duties.gpu_throughput import speeds, vram_gb
 from ringraft.duties.missing_files import Missing
 from ringraft.duties.retention import Archive, Retention, retention
@@ -82,6 +83,9 @@ class FileReplicator(Duty):
         self.last_s: float | None = None
         self.retention = Retention.longest(settings)
         """As of the last full scan for references."""
+        self.ages = GameAges()
+        self.volume_fault: str | None = None
+        """Why the sealer last failed."""
         self.missing = Missing()
         """The result of the last check for missing files."""
         self.checked_catalog_id: str | None = None
@@ -116,6 +120,7 @@ class FileReplicator(Duty):
         if not self.leads():
             self._catalog, self.missing, self.retention = None, Missing(), Retention.longest(self._settings)
             self._in_use = None
+            self.ages.clear()
             return
         await self._recall_models()
         if self.has_settled():
@@ -154,6 +159,7 @@ class FileReplicator(Duty):
     async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
         in_use = await self.references() if collect_garbage else None
+        retention_of = self.retention.of
         if in_use is not None:
             self._in_use = in_use
         for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
@@ -165,7 +171,7 @@ class FileReplicator(Duty):
             links=catalog.links(now_s),
             kept=self._in_use,
             may_delete=in_use is not None,
-            retention=self.retention.of,
+            retention=retention_of,
         )
         has_one_voter = len(self._tables.voters) < 2
         batches = catalog.files(
@@ -203,11 +209,22 @@ class FileReplicator(Duty):
         found = await referenced(tables, after_seq)
         if after_seq < 0:
             try:
-                self.retention = await retention(tables, self._archive, self._settings, found)
+                self.retention = Retention.longest(self._settings)  # Frees the tables before the next are made.
+                self.retention = await retention(tables, self._archive, self.ages, self._settings, found)
             except ArchiveBusy as fault:
                 log.info("no files are deleted: the archive cannot be read action=keeper_waits fault=%s", fault)
                 return None
         return found
+
+    def knows_every_file(self) -> bool:
+        """Whether this leader knows all files, and which of them are referenced."""
+        is_listed = self.objects is None or self.objects.is_listed
+        return self.leads() and self._in_use is not None and is_listed and self.has_settled() and not self.untracked
+
+    def awaits_expiry(self, sha256: str) -> bool:
+        """Whether a node or the store has a file to which nothing referred at the last collection."""
+        is_there = self.catalog.holders(sha256) is not None or self._is_stored(sha256)
+        return is_there and sha256 not in (self._in_use or ())
 
     def has_settled(self) -> bool:
         """Return True if every live node has announced all its files, except those that have stopped announcing."""

@@ -1,32 +1,30 @@
 """How long each file stays once nothing refers to it.
 
-A file's kind is not stored with it. The datasets list the files of games, and the archive knows the models and the
-checkpoints. Any other file gets ``data.retention_s``. A file of several kinds gets the longest of their times.
+A file's kind is not stored with it. The datasets list the files of games (``game_ages``), and the archive knows
+the models and the checkpoints. Any other file gets ``data.retention_s``. A file of several kinds gets the longest of
+their times.
 """
 
 from __future__ import annotations
 
-import asyncio
-import heapq
+import math
 import sqlite3
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
 from ringraft.data.fingerprints import among, fingerprint
+from ringraft.duties.game_ages import GameAges, Games
 from ringraft.settings.tree import DataSettings
 from ringraft.state.tables import Tables
-from ringraft.state.training import datasets
 from ringraft.training.history.models import model_files
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 T = TypeVar("T")
-FILES_AT_ONCE: Final = 1000
-"""Files of games that are examined between two yields to the event loop, which takes about two milliseconds."""
 
 
 class Archive(Protocol):
@@ -41,6 +39,8 @@ class Retention:
     others: Mapping[str, float] = field(default_factory=dict)
     last_checkpoints: frozenset[str] = frozenset()
     """The files that a retry of an archived item needs. No newer checkpoint has replaced them."""
+    games_s: float = 0.0
+    games: Games = field(default_factory=Games)
 
     @classmethod
     def longest(cls, settings: DataSettings) -> Retention:
@@ -49,11 +49,24 @@ class Retention:
 
     def of(self, sha256: str) -> float:
         """The seconds after which the file expires, if nothing refers to it."""
-        return self.others.get(sha256, self.default_s)
+        if (is_within := self.games.is_within(sha256)) is None:
+            return max(self.others.get(sha256, self.default_s), self._unknown_s)
+        return max(self.games_s * is_within, self.others.get(sha256, 0.0))
 
     def of_all(self, keys: NDArray[Any]) -> NDArray[Any]:
         """For each fingerprint, no more than what ``of`` returns for its file. Call it in a thread."""
-        return self.default_s * ~among(self._other_keys, keys)
+        import numpy as np
+
+        seconds = np.full(len(keys), max(self.default_s, self._unknown_s), float)
+        seconds[among(self.games.beyond, keys) | among(self._other_keys, keys)] = 0.0
+        for table in self.games.within:
+            seconds[among(table, keys)] = self.games_s
+        return seconds
+
+    @property
+    def _unknown_s(self) -> float:
+        """The least retention of a file that may be a game."""
+        return -math.inf if self.games.is_all else self.games_s
 
     @cached_property
     def _other_keys(self) -> NDArray[Any]:
@@ -72,29 +85,29 @@ def _by_kind(settings: DataSettings) -> dict[str, float]:
     return {kind: settings.retention_s if seconds is None else seconds for kind, seconds in given.items()}
 
 
-async def retention(tables: Tables, archive: Archive, settings: DataSettings, kept: Container[str]) -> Retention:
+def games_retention_s(settings: DataSettings) -> float:
+    return _by_kind(settings)["games"]
+
+
+def treats_games_apart(settings: DataSettings) -> bool:
+    """Whether it matters to a file's retention that it is a game."""
+    return settings.games_bytes_max is not None or games_retention_s(settings) != settings.retention_s
+
+
+async def retention(
+    tables: Tables, archive: Archive, ages: GameAges, settings: DataSettings, kept: Iterable[str]
+) -> Retention:
     """Find each file's retention. ``kept`` are the referenced files. Raises ArchiveBusy."""
-    seconds, limit = _by_kind(settings), settings.games_bytes_max
+    seconds, games = _by_kind(settings), Games()
     checkpoints = frozenset(await archive.read(checkpoint_files))
-    if limit is None and len(set(seconds.values())) == 1:
+    if settings.games_bytes_max is None and len(set(seconds.values())) == 1:
         return Retention(settings.retention_s, {}, checkpoints)
+    if treats_games_apart(settings):
+        # Both lists are of one moment, so no page is sealed between them.
+        pages, live = list(tables.game_pages.values()), [one for one in tables.volumes.values() if not one.is_expired]
+        games = await ages.games(pages, live, settings.games_bytes_max, kept)
     others: dict[str, float] = {}
-    if limit is not None or seconds["games"] != settings.retention_s:
-        used_bytes = 0
-        for number, (sha256, size_bytes) in enumerate(_newest_games(tables)):
-            if sha256 not in kept and sha256 not in others:
-                used_bytes += size_bytes
-                others[sha256] = seconds["games"] if limit is None or 0 < limit >= used_bytes else 0.0
-            if number % FILES_AT_ONCE == 0:
-                await asyncio.sleep(0)
     for kind, files in (("models", await archive.read(model_files)), ("checkpoints", checkpoints)):
         for sha256 in files:
             others[sha256] = max(seconds[kind], others.get(sha256, 0.0))
-    return Retention(settings.retention_s, others, checkpoints)
-
-
-def _newest_games(tables: Tables) -> Iterator[tuple[str, int]]:
-    """(SHA-256, bytes) of the files of all datasets, newest first."""
-    lists = [datasets.newest_first(tables, dataset) for dataset in tables.datasets.values()]
-    for one in heapq.merge(*lists, key=lambda one: -one.wall_ms):
-        yield from ((sha256.hex(), size_bytes) for sha256, size_bytes in one.files)
+    return Retention(settings.retention_s, others, checkpoints, seconds["games"], games)

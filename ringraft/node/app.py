@@ -56,7 +56,7 @@ from ringraft.node.membership_mode import MembershipModeSelector
 from ringraft.node.modes import lease_of
 from ringraft.node.network import Network
 from ringraft.node.notifications import start_notifications
-from ringraft.node.object_store import open_store, start_store
+from ringraft.node.object_store import open_store, start_sealer, start_store
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
 from ringraft.node.relay import build_outgoing, listening_at
 from ringraft.node.server import HttpServer, address_of, bind, check_exposure
@@ -465,6 +465,7 @@ class Node:
                 self.loops,
                 lambda notice: outcome_of(self, notice),
             )
+            start_sealer(self.voter, self.transfers, self.objects, self.settings, self.loops)
             if self.objects is not None:
                 self.store_upkeep = start_store(
                     self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops

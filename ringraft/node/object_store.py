@@ -1,4 +1,4 @@
-"""Connects a voter to the object store, and starts its work on it."""
+"""Connects a voter to the object store, and starts its work on it and on the volumes of datasets."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from ringraft.data.objects.mover import Mover
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.transfer import Transfers
+from ringraft.data.volumes import VolumeFiles
+from ringraft.duties import sealer
 from ringraft.duties.store_upkeep import ROUND_S, TASK_S, StoreUpkeep
 from ringraft.node.voter import Voter
 from ringraft.rescue.live import backup_frames
@@ -22,6 +24,7 @@ from ringraft.settings.tree import Settings
 
 CACHE_DIRECTORY = "backup-files"
 INDEX_DIRECTORY = "store-index"
+DIGESTS_DIRECTORY = "volume-digests"
 
 
 def open_store(
@@ -44,6 +47,14 @@ def open_store(
         return ObjectStore(access, node_id=settings.node.node_id, folder=folder, clock=clock, directory=directory)
     except BadAccess as fault:
         raise StartRefused(str(fault)) from None
+
+
+def start_sealer(
+    voter: Voter, transfers: Transfers, store: ObjectStore | None, settings: Settings, loops: Loops
+) -> None:
+    directory = settings.node.data_dir.absolute() / DIGESTS_DIRECTORY
+    duty = sealer.Sealer(voter.duty_context, VolumeFiles(transfers, store), voter.replicator, settings.data, directory)
+    loops.every("sealer", settings.data.sync_s, duty.run, deadline_s=sealer.DEADLINE_S)
 
 
 def start_store(

@@ -12,6 +12,7 @@ from typing import Any
 
 from ringraft.base.loops import Loops
 from ringraft.data.transfer import Transfers
+from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState, health_faults
 from ringraft.membership.worker import WorkerMembership
@@ -24,6 +25,7 @@ from ringraft.settings import exposure
 from ringraft.settings.tree import Settings
 from ringraft.state.records import ACTIVE
 from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import unlisted
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.view import unpacked
 from ringraft.state.waiting.explain import out_of_service, pending_by_reason
@@ -137,6 +139,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
         gauges["data_files_lacking"] = float(node.voter.replicator.last.lacking)
         gauges["data_files_missing"] = float(len(node.voter.replicator.missing.files))
         gauges["data_disk_full_seconds"] = min(node.voter.replicator.full_in_s.values(), default=math.inf)
+    gauges |= _sizes(node.voter.replicator, replica.machine.tables)
     store = node.voter.replicator.objects
     gauges["data_store_failing"] = float(store is not None and store.fault is not None)
     gauges["data_selfplay_paused"] = float(GAMES in work["paused_because"])
@@ -164,6 +167,22 @@ def unpromoted_s(tables: Tables) -> float:
             promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0
             found.append((newest_wall_ms - max(campaign.created_wall_ms, promoted_wall_ms)) / 1000)
     return max(found)
+
+
+def _sizes(files: FileReplicator, tables: Tables) -> dict[str, float]:
+    """What grows with the number of files."""
+    sizes = {
+        "dataset_listed_files": sum(one.totals[3] - unlisted(tables, one).files for one in tables.datasets.values()),
+        "dataset_volumes": len(tables.volumes),
+    }
+    if files.leads():
+        indexes = () if files.objects is None else files.objects.indexes.values()
+        sizes |= {
+            "data_files_tracked": len(files.catalog),
+            "data_store_files": sum(map(len, indexes)),
+            "data_index_bytes": sum(one.memory_bytes for one in indexes) + files.retention.games.memory_bytes,
+        }
+    return {name: float(size) for name, size in sizes.items()}
 
 
 def _members_by_state(node: NodeParts, role: str | None = None) -> dict[str, int]:

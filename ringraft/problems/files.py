@@ -8,7 +8,9 @@ from typing import Any, Final
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import unlisted
 from ringraft.state.training.decide.promotion import GAMES
+from ringraft.state.training.volumes import UNSEALED_FILES_MAX
 
 WARNING_S: Final = 7 * 86_400
 """A disk that will be full within this time is a problem."""
@@ -16,7 +18,7 @@ URGENT_S: Final = 86_400
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
 WORKER_DISK_S: Final = 60.0
 """A worker gets this long to make room in its cache."""
-FILES_WARNED: Final = 0.9
+FILES_WARNED: Final = 0.75
 NAMES_SHOWN: Final = 3
 FEWER_FILES: Final = "lower data.games_retention_s, or play more games in each item"
 FREE_SPACE: Final = "enlarge the voters' disks, or set data.games_bytes_max or data.store"
@@ -68,6 +70,23 @@ def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
     elif status["files"] >= FILES_WARNED * status["files_max"]:
         cause = f"the nodes have {status['files']} files, and {limit}"
         yield Problem("too_many_files", "", WARNING, cause, FEWER_FILES, PAGE)
+
+
+def older_games(tables: Tables, fault: str | None) -> Iterator[Problem]:
+    """``fault`` is why the leader cannot write or read a volume."""
+    limit, fix = tables.limits.listed_files_max, "see ringraft data status and ringraft data check"
+    listed_by = {key: one.totals[3] - unlisted(tables, one).files for key, one in tables.datasets.items()}
+    for key in [key for key, count in listed_by.items() if count > limit + UNSEALED_FILES_MAX // 2][:1]:
+        why = fault or "a window reaches that far back"
+        cause = (
+            f"{key} lists {listed_by[key]:,} files in memory, and forgets those beyond {limit + UNSEALED_FILES_MAX:,}"
+        )
+        yield Problem(
+            "older_games", key, WARNING, f"{cause}: {why}", f"{fix}, or raise campaign.listed_files_max", PAGE
+        )
+        return
+    if fault is not None:
+        yield Problem("older_games", "", WARNING, fault, fix, PAGE)
 
 
 def replication(status: Status) -> Iterator[Problem]:

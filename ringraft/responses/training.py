@@ -185,6 +185,8 @@ class ExclusionChanged(TypedDict):
     changed: Totals
     excluded: Totals
     """All that is excluded afterwards."""
+    uncounted: Totals
+    """Older items that could not be read in time. The other sums may lack some of them."""
     left_games: int
     has_changed_rules: bool
     still_excluded: Totals
@@ -196,7 +198,11 @@ class Dataset(DatasetRow):
     window: Window
     window_size: WindowLimits
     unlisted: Totals
+    expired: Totals
+    """The oldest items, whose files are known to be gone. They include the unlisted ones."""
     excluded: Totals
+    uncounted: Totals
+    """Older items that could not be read in time, so that `excluded` may lack some of them. Ask again."""
     exclusions: list[Exclusion]
     model: str | None
     trained: list[str]

@@ -27,6 +27,7 @@ _RENAMED: Final = {
     "campaign.training_window": "training_window",
     "campaign.kept_states_max": "kept_states_max",
     "campaign.kept_states_per_doubling": "kept_states_per_doubling",
+    "campaign.listed_files_max": "listed_files_max",
     "campaign.schedules_max": "schedules_max",
     "lease.default_s": "lease_default_ms",
     "lease.min_s": "lease_min_ms",

@@ -273,6 +273,7 @@ class CampaignSettings:
     training_games_min: Annotated[int, Range(1, 1_000_000_000)]
     training_cooldown_s: Annotated[float, Range(0.001, YEAR_S)]
     training_window: Annotated[int, Range(1, 256)]
+    listed_files_max: Annotated[int, Range(1, 10_000_000)]
     kept_states_max: Annotated[int, Range(1, 256)]
     kept_states_per_doubling: Annotated[int, Range(1, 64)]
     schedules_max: Annotated[int, Range(1, 100_000)]

@@ -40,6 +40,7 @@ from ringraft.state.training.decide import (
     generation,
     loop,
     promotion,
+    volume,
 )
 
 Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
@@ -48,7 +49,7 @@ _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, voter),
     *(campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion),
-    *(pool, schedule, notice),
+    *(pool, schedule, notice, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -283,6 +283,8 @@ def check_datasets(tables: Tables) -> None:
     assert numbers == tables.game_pages.keys(), "datasets and their pages do not match"
     assert tables.exclusions.keys() <= tables.datasets.keys(), "there are exclusions without a dataset"
     assert tables.distrusts.keys().isdisjoint(tables.indexes.leases), "a distrusted node holds a lease"
+    sealed = {(key, n) for key, one in tables.datasets.items() for n in range(one.first_volume, one.end_volume)}
+    assert sealed == tables.volumes.keys(), "datasets and their volumes do not match"
     for key, dataset in tables.datasets.items():
         if rules := filter_of(tables, dataset):
             left = [one for one in listed(tables, dataset, 0, dataset.totals[0]) if not rules.excludes(*one)]

@@ -341,6 +341,8 @@ class Limits(Stored):
     """The most trainer's states that a variant or an experiment keeps."""
     kept_states_per_doubling: Annotated[int, Since(8)] = 1
     """The states that are kept each time the distance from the newest training doubles."""
+    listed_files_max: Annotated[int, Since(8)] = 1_000_000
+    """The files of a dataset that the state lists. The leader seals older ones into volumes."""
 
 
 @record

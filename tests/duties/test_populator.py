@@ -31,6 +31,7 @@ SETTINGS = CampaignSettings(
     campaigns_max=10, item_s=600, first_units=10, units_max=1000, failures_max=5, training_games_min=10,
     training_cooldown_s=1, training_window=4, schedules_max=10, populate_s=60, pending_high=5, pending_low=2,
     mix_selfplay=0.6, mix_training=0.3, mix_tournament=0.1, kept_states_max=16, kept_states_per_doubling=1,
+    listed_files_max=1000,
 )  # fmt: skip
 
 

@@ -28,12 +28,15 @@ from ringraft.data.objects.bucket import Bucket
 from ringraft.data.objects.layout import file_key, folder_of, parts_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
+from ringraft.data.volumes import VolumeFiles
 from ringraft.duties import store_upkeep
 from ringraft.duties.duty import DutyContext
+from ringraft.duties.sealer import Sealer
 from ringraft.problems.files import replication
 from ringraft.rescue.live import backup_frames
 from ringraft.state.commands import Configure, Tick
 from ringraft.state.model import Command
+from ringraft.state.training import pages
 from tests import forking
 from tests.api import fake_node
 from tests.api.finishing import archive
@@ -541,6 +544,38 @@ async def test_no_variable_adds_to_the_credentials_of_a_file_or_replaces_the_end
         assert url.startswith(f"{endpoint}/") and "Token" not in url
         await trial.try_everything(bucket, "trial")
     assert "Token=own" in await Bucket(replace(bucket.access, session_token="own")).sign("GET", "key")
+
+
+@pytest.mark.parametrize(
+    ("settings", "left"),
+    [
+        ({"games_retention_s": 1e6}, range(8)),
+        ({"retention_s": 1e6, "games_retention_s": -5}, [7, 8]),
+        ({"retention_s": 1e6, "games_bytes_max": 400}, range(3, 9)),
+    ],
+)
+async def test_games_that_are_listed_in_volumes_expire_from_the_store_as_set(leader, monkeypatch, settings, left):
+    """The newest of eight games is the window, and file 8 is no game."""
+    monkeypatch.setattr(pages, "PAGE_BYTES", 60)
+    monkeypatch.setattr("ringraft.state.training.volumes.VOLUME_PAGES_MAX", 3)
+    one = await leader(**settings)
+    node, files = one.node, [await one.put(noise(100)) for _ in range(9)]
+    one.cluster.append(Command(Configure(replace(node.settings.limits(), listed_files_max=2, training_window=1))))
+    items = [{"games": 1, "files": [{"sha256": sha256, "bytes": 100}]} for sha256 in files[:8]]
+    await one.client.post("/datasets/hex8_2p/import", {"source": files[0], "items": items})
+    transfers = StoreTransfers(
+        node.files, node.client, nodes=list, credential=lambda *_: {}, copies=3, is_durable=True, cluster=one.client,
+        node_id="n1", ask_every_s=1,
+    )  # fmt: skip
+    context = DutyContext(node.replica, node.consensus, one.store.clock, node.replicator.leads)
+    volumes = VolumeFiles(transfers, one.store)
+    await Sealer(context, volumes, node.replicator, node.replicator._settings, one.directory / "digests").run()
+    (volume,) = node.replica.machine.tables.volumes.values()
+    await one.store.relist()
+    await one.round()
+    assert [number for number, sha256 in enumerate(files) if await one.has(sha256)] == list(left)
+    node.files.store.remove(volume.sha256.hex())
+    assert len(await volumes.read(volume)) == 3
 
 
 async def test_a_leader_that_cannot_confirm_its_office_deletes_nothing(leader):

@@ -77,7 +77,7 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
     is_distrust = isinstance(op, DistrustNode)
     since_ms = op.since_wall_ms if isinstance(op, DistrustNode) else known.since_wall_ms if known else 0
     own = Selection(node=name, since_wall_ms=since_ms)
-    rows = [await _of_dataset(tables, one, own, is_distrust=is_distrust) for _, one in sorted(tables.datasets.items())]
+    rows = [await _of_dataset(call, one, own, is_distrust=is_distrust) for _, one in sorted(tables.datasets.items())]
     found = [row for row in rows if row is not None]
     models = await influence.models_of(tables, own) if is_distrust else []
     node_id = known.node_id if known else original_id(tables, name)
@@ -102,18 +102,17 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
     }
 
 
-async def _of_dataset(
-    tables: Tables, dataset: DatasetRecord, own: Selection, *, is_distrust: bool
-) -> DatasetOfNode | None:
+async def _of_dataset(call: Call, dataset: DatasetRecord, own: Selection, *, is_distrust: bool) -> DatasetOfNode | None:
     """None if the worker has played none of its games."""
-    played = await exclusions.count(tables, dataset, Filter([own]))
+    tables = call.node.replica.machine.tables
+    (played,), _ = await exclusions.count(call, dataset, Filter([own]))
     if not played.items:
         return None
     old = filter_of(tables, dataset)
     others = [one.selection for one in rules_of(tables, dataset.key)]
     others += [replace(own, node=name, since_wall_ms=one.since_wall_ms) for name, one in tables.distrusts.items()
                if name != own.node]  # fmt: skip
-    were, are = await exclusions.compare(tables, dataset, old, Filter([*others, own] if is_distrust else others))
+    (were, are), _ = await exclusions.count(call, dataset, old, Filter([*others, own] if is_distrust else others))
     return {
         "dataset": dataset.key,
         "played": totals_view(played),

@@ -63,6 +63,7 @@ def of_files(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from files.waiting_items(tables)
     yield from files.short_disks(tables, status)
     yield from files.replication(status)
+    yield from files.older_games(tables, replicator.volume_fault)
 
 
 def include_sources(service: Service) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Iterator
 from typing import cast
 
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
 from ringraft.api.server.verbs import Body
-from ringraft.api.training import exclusions
+from ringraft.api.training import exclusions, older_games
 from ringraft.api.training.dataset_names import NAMED, NAMES_SHOWN, dataset_of, key_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -27,15 +29,16 @@ from ringraft.responses.training import (
 from ringraft.state.commands import DeleteDataset, ImportGames
 from ringraft.state.model import Command, WindowSize
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
-from ringraft.state.records import DatasetRecord
+from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
-from ringraft.state.training.exclusions import filter_of, rules_of
+from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
-from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of
+from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, rows_of
+from ringraft.state.training.volumes import volumes_of
 from ringraft.state.view import rfc3339, totals_view, window_view
 from ringraft.training.plan_item import WORK_TYPE
 
@@ -100,7 +103,14 @@ def _row(dataset: DatasetRecord) -> DatasetRow:
     }
 
 
-def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None, excluded: Totals) -> Dataset:
+def _before(tables: Tables, dataset: DatasetRecord, volumes: Iterator[VolumeRecord]) -> Totals:
+    """The totals before the first of the volumes, or else before the pages in the state."""
+    return datasets.unlisted(tables, dataset) if (first := next(volumes, None)) is None else Totals(*first.before)
+
+
+def _view(
+    tables: Tables, dataset: DatasetRecord, size: WindowSize | None, excluded: Totals, uncounted: Totals
+) -> Dataset:
     size = size or dataset.window or datasets.default_size(tables)
     best, lineage = tables.configs.get(dataset.key), tables.lineages.get(dataset.key)
     state: TrainerState = {
@@ -115,7 +125,11 @@ def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None, exclu
         **_row(dataset),
         "window": window_view(datasets.window_of(tables, dataset, size)),
         "window_size": {"games": size[0], "items": size[1], "files": size[2]},
-        "unlisted": totals_view(datasets.unlisted(tables, dataset)),
+        "unlisted": totals_view(_before(tables, dataset, volumes_of(tables, dataset))),
+        "expired": totals_view(
+            _before(tables, dataset, (one for one in volumes_of(tables, dataset) if not one.is_expired))
+        ),
+        "uncounted": totals_view(uncounted),
         "excluded": totals_view(excluded),
         "exclusions": exclusions.rules_view(tables, rules_of(tables, dataset.key)),
         "model": best.model.hex() if best is not None and best.model else None,
@@ -132,8 +146,10 @@ async def list_datasets(call: Call) -> Items[DatasetRow]:
 
 async def show(call: Call) -> Dataset:
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)
-    excluded = await exclusions.count(tables, dataset, filter_of(tables, dataset))
-    return _view(call.node.replica.machine.tables, dataset_of(call), window_size(call.query), excluded)
+    (excluded,), uncounted = await exclusions.count(
+        call, dataset, filter_of(tables, dataset), wait_s=older_games.SHOW_S
+    )
+    return _view(call.node.replica.machine.tables, dataset_of(call), window_size(call.query), excluded, uncounted)
 
 
 async def states(call: Call) -> StatesInUse:
@@ -154,7 +170,11 @@ async def items(call: Call) -> DatasetItems:
     rows: list[PlayedItem] = []
     files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
     first, end = call.query.get("first", 0), call.query.get("end", dataset.totals[0])
-    for count, page in enumerate(datasets.pages_of(tables, dataset, first, end)):
+    older = await older_games.pages_from(call, dataset, first) if first < end else []
+    if older:
+        rules = Filter(rules.selections)  # The shared filter would keep these pages in memory.
+        older = older[max(0, bisect_right(older, first, key=lambda page: page.before[0]) - 1) :]
+    for count, page in enumerate(older or datasets.pages_of(tables, dataset, first, end)):
         if count >= PAGES_MAX:
             return {"items": rows, "next": page.before[0]}
         flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
@@ -165,7 +185,8 @@ async def items(call: Call) -> DatasetItems:
                     return {"items": rows, "next": position}
                 rows.append(_item_view(position, one, is_excluded=is_excluded))
                 files += len(one.files)
-    return {"items": rows, "next": None}
+    following = older[-1].before[0] + len(rows_of(older[-1])) if older else end
+    return {"items": rows, "next": following if following < end else None}
 
 
 def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
@@ -250,7 +271,7 @@ def routes() -> list[Route]:
                      "end": Field(POSITION, "The position after the last item."),
                      "born": Field(POSITION, "From the window. The request fails if that dataset was deleted."),
                      "excluded": Field(Boolean(), "Also list the excluded items.")},
-              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
+              problems=("not_found", "store_unavailable"), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               doc="A training item has `first`, `end` and `born` under `game_dataset.window`. Only a null `next` "
                   "ends the list. An origin that is unknown is null."),
         Route("GET", "/datasets/{dataset}/states", states, (Role.READER,), "List the files of trainers' states",

@@ -5,6 +5,7 @@ The command only stores a rule. Counting and searching read every page, so they 
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
@@ -13,7 +14,7 @@ from typing import Any, Final
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import file_names
+from ringraft.api.training import file_names, older_games
 from ringraft.api.training.dataset_names import NAMED, dataset_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -28,6 +29,7 @@ from ringraft.state.training import datasets, exclusions
 from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.pages import COUNT_MAX, Totals, items_of
+from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view
 
 SLICE_S: Final = 0.002
@@ -59,21 +61,16 @@ async def _pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[
             until_s = time.perf_counter() + SLICE_S
 
 
-async def count(tables: Tables, dataset: DatasetRecord, rules: Filter) -> Totals:
-    """The sums over the items that the filter excludes."""
-    found = Totals()
-    if rules:
-        async for page, after in _pages(tables, dataset):
-            found = found.joined(rules.of_page(page, after).totals)
-    return found
-
-
-async def compare(tables: Tables, dataset: DatasetRecord, old: Filter, new: Filter) -> tuple[Totals, Totals]:
-    """``count`` of two filters over the same items."""
-    were = are = Totals()
-    async for page, after in _pages(tables, dataset):
-        were, are = were.joined(old.of_page(page, after).totals), are.joined(new.of_page(page, after).totals)
-    return were, are
+async def count(
+    call: Call, dataset: DatasetRecord, *filters: Filter, wait_s: float | None = None
+) -> tuple[list[Totals], Totals]:
+    """For each filter, the sums over the items that it excludes; and those over older items that are not counted."""
+    found = [Totals()] * len(filters)
+    if any(filters):
+        async for page, after in _pages(call.node.replica.machine.tables, dataset):
+            found = [one.joined(rules.of_page(page, after).totals) for one, rules in zip(found, filters, strict=True)]
+    older, uncounted = await older_games.count(call, dataset, *(one.selections for one in filters), wait_s=wait_s)
+    return [one.joined(more) for one, more in zip(found, older, strict=True)], uncounted
 
 
 async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:
@@ -130,9 +127,12 @@ async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Se
     return replace(selection, file=sha256), name
 
 
-async def _bounded(tables: Tables, dataset: DatasetRecord, selection: Selection, body: Body) -> Selection:
+async def _bounded(call: Call, dataset: DatasetRecord, selection: Selection, body: Body) -> Selection:
     """Refuse what is probably a typing error, and let the search for a file or an item begin where it first is."""
+    tables = call.node.replica.machine.tables
     first = await anext(positions(tables, dataset, Filter([selection])), None)
+    if first is None and (selection.node or selection.file or selection.item):
+        first = await older_games.first_match(call, dataset, selection)
     if first is not None:
         return replace(selection, first=first) if selection.file or selection.item else selection
     is_known = selection.node in tables.nodes and not (selection.file or selection.item)
@@ -143,9 +143,10 @@ async def _bounded(tables: Tables, dataset: DatasetRecord, selection: Selection,
 
 
 async def _still_excluding(
-    tables: Tables, dataset: DatasetRecord, selection: Selection, rules: Sequence[Exclusion]
+    call: Call, dataset: DatasetRecord, selection: Selection, rules: Sequence[Exclusion]
 ) -> tuple[Totals, list[shown.Exclusion]]:
     """The selected items that ``rules`` exclude, and the rules that cover the first of them in each page."""
+    tables = call.node.replica.machine.tables
     chosen, after_all = Filter([selection]), _filter(tables, rules)
     found, causes = Totals(), set[int]()
     async for page, after in _pages(tables, dataset):
@@ -157,6 +158,14 @@ async def _still_excluding(
             found = found.plus(one)
         if both:
             causes |= {place for place, one in enumerate(after_all.selections) if exclusions.matches(one, *both[0])}
+    others = after_all.selections
+    (selected, excluded, either), _ = await older_games.count(call, dataset, [selection], others, [selection, *others])
+    if (older := selected.joined(excluded).since(either)).items:
+        found = found.joined(older)
+        for volume in volumes_of(tables, dataset):
+            if concerning(volume, [selection]):
+                causes.update(map(others.index, concerning(volume, others)))
+            await asyncio.sleep(0)
     return found, [one for place, one in enumerate(rules_view(tables, rules)) if place in causes]
 
 
@@ -172,7 +181,7 @@ async def change(call: Call) -> shown.ExclusionChanged:
     selection, name = await _selection(call, dataset, body)
     op: ExcludeGames | IncludeGames = IncludeGames(dataset.key, selection, call.principal.name)
     if verb.name == "exclude":
-        selection = await _bounded(tables, dataset, selection, body)
+        selection = await _bounded(call, dataset, selection, body)
         op = ExcludeGames(dataset.key, selection, call.principal.name, body.get("why", ""), name)
     before = rules_of(tables, dataset.key)
     if isinstance(op, ExcludeGames):
@@ -181,18 +190,26 @@ async def change(call: Call) -> shown.ExclusionChanged:
         rules = exclusions.including(before, selection)
     if isinstance(refusal := with_rules(tables, dataset.key, rules), Rejected):
         raise Problem(refusal.code, refusal.detail)
-    answer = await _effect(tables, dataset, selection, before, rules, is_excluding=isinstance(op, ExcludeGames))
+    answer = await _effect(call, dataset, selection, before, rules, is_excluding=isinstance(op, ExcludeGames))
     if not body.get("dry_run"):
         await commit(call, call.command(verb, op, {**body, "dataset": dataset.key}), verb)
     return {**answer, "dry_run": bool(body.get("dry_run"))}
 
 
 async def _effect(
-    tables: Tables, dataset: DatasetRecord, selection: Selection, before: Sequence[Exclusion],
+    call: Call, dataset: DatasetRecord, selection: Selection, before: Sequence[Exclusion],
     rules: Sequence[Exclusion], *, is_excluding: bool,
 ) -> shown.ExclusionChanged:  # fmt: skip
-    were, are = await compare(tables, dataset, exclusions.filter_of(tables, dataset), _filter(tables, rules))
-    still, causes = (Totals(), []) if is_excluding else await _still_excluding(tables, dataset, selection, rules)
+    tables = call.node.replica.machine.tables
+    (were, are), uncounted = await count(call, dataset, exclusions.filter_of(tables, dataset), _filter(tables, rules))
+    if selection.file or selection.item:  # Its exclusion knows where it is, so no volume has to be searched.
+        same = (
+            one.selection
+            for one in before
+            if (one.selection.file, one.selection.item) == (selection.file, selection.item)
+        )
+        selection = replace(selection, first=min((one.first for one in same), default=0))
+    still, causes = (Totals(), []) if is_excluding else await _still_excluding(call, dataset, selection, rules)
     return {
         "status": "excluded" if is_excluding else "included",
         "dataset": dataset.key,
@@ -200,6 +217,7 @@ async def _effect(
         "file": selection.file.hex() or None,
         "changed": totals_view(are.since(were) if is_excluding else were.since(are)),
         "excluded": totals_view(are),
+        "uncounted": totals_view(uncounted),
         "left_games": dataset.totals[1] - min(are.games, dataset.totals[1]),
         "has_changed_rules": tuple(rules) != tuple(before),
         "still_excluded": totals_view(still),
@@ -212,7 +230,8 @@ def routes() -> list[Route]:
         example: dict[str, Any] = {"generations": [41, 45]}
         return Route("POST", f"/datasets/{{dataset}}/{name}", change, (Role.DEVELOPER,), summary, "training",
                      answers=[Answer(200, "`changed` sums the items that went or came.", shown.ExclusionChanged)],
-                     problems=("not_found", "conflict", "queue_full", "idempotency_mismatch"), path_fields=NAMED,
+                     problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "store_unavailable"),
+                     path_fields=NAMED,
                      writes=True, body=BODY, body_example=example, doc=doc)  # fmt: skip
 
     return [

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ringraft.api.training import exclusions
 from ringraft.base.timeslice import yield_to_others
@@ -16,16 +16,36 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.exclusions import Filter, rules_of
+from ringraft.state.training.volumes import concerning, volumes_of
 
+VOLUMES_AT_ONCE: Final = 50
 AT_ONCE: Final = 500
 """Generations that are examined between two yields to the event loop."""
 
 
+class _Played(NamedTuple):
+    """Where a worker's games are in a dataset."""
+
+    positions: Sequence[int]
+    sealed: list[tuple[int, int]]
+    """The ranges of the volumes that have any. A window that overlaps one counts as having had one of its games."""
+
+    def count_in(self, first: int, end: int) -> int:
+        overlapping = bisect_left(self.sealed, (end,)) - bisect_right(self.sealed, first, key=lambda one: one[1])
+        return bisect_left(self.positions, end) - bisect_left(self.positions, first) + max(0, overlapping)
+
+
 async def models_of(tables: Tables, own: Selection) -> list[ModelsOfNode]:
     """The generations that the selected worker trained, those that were trained on its games, and their descendants."""
-    played: dict[str, Sequence[int]] = {}
+    played: dict[str, _Played] = {}
     for key, dataset in list(tables.datasets.items()):
-        if found := array("q", [one async for one in exclusions.positions(tables, dataset, Filter([own]))]):
+        found = _Played(array("q", [one async for one in exclusions.positions(tables, dataset, Filter([own]))]), [])
+        for count, volume in enumerate(volumes_of(tables, tables.datasets.get(key, dataset))):
+            if concerning(volume, [own]):
+                found.sealed.append((volume.before[0], volume.after[0]))
+            if count % VOLUMES_AT_ONCE == 0:
+                await yield_to_others()
+        if any(found):
             played[key] = found
     affected: dict[str, dict[int, GenerationRecord]] = {}
     # A parent is older than its child, also in another experiment.
@@ -43,7 +63,7 @@ def _has_trained(own: Selection, one: GenerationRecord) -> bool:
     return one.node_id.lower() == own.node and one.wall_ms >= own.since_wall_ms
 
 
-def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played: Mapping[str, Sequence[int]]) -> bool:
+def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played: Mapping[str, _Played]) -> bool:
     if one.span is None:
         return False
     born, first, end = one.span[0], one.span[1][0], one.span[2][0]
@@ -51,8 +71,7 @@ def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played
     # The window may be of another experiment's games.
     keys = (key for key in (one.key, *played) if key.partition(SEPARATOR)[0] == variant and key in tables.datasets)
     key = next((key for key in keys if tables.datasets[key].born == born), "")
-    positions = played.get(key, ())
-    count = bisect_left(positions, end) - bisect_left(positions, first)
+    count = played[key].count_in(first, end) if key in played else 0
     if not count or one.left_out is None or one.left_out[0] < count:
         return count > 0
     distrust = tables.distrusts.get(own.node)

@@ -102,6 +102,8 @@ def _print_dataset(found: Answer) -> None:
     if found.get("exclusions"):
         echo()
         EXCLUSIONS(found)
+        for line in exclusions.uncounted(found):
+            echo(line)
 
 
 EXCLUSIONS = Rows(

@@ -47,7 +47,7 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
         )
     manifest = {FORMAT_KEY: FORMAT, "dataset": found["dataset"], "born": found["window"]["born"]}
     await asyncio.to_thread(_begin, to, manifest)
-    export = _Export(client, to, lambda done: progress(done, found["files"] - found["unlisted"]["files"]))
+    export = _Export(client, to, lambda done: progress(done, found["files"] - _gone(found)["files"]))
     # Models and the state come first, because the next training may replace them.
     hashes = dict.fromkeys(filter(None, (*found["trained"], found["model"])))
     models = {sha256: path for sha256 in hashes if (path := await export.file(sha256, f"models/{sha256}"))}
@@ -66,6 +66,11 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
     totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
     totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
     return totals | counts | {"models": len(models), "state": has_state, "directory": str(to)}
+
+
+def _gone(dataset: Mapping[str, Any]) -> Any:
+    """The sums over the oldest items, which have no files to export. Earlier releases know only the unlisted ones."""
+    return dataset.get("expired", dataset["unlisted"])
 
 
 def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
@@ -125,7 +130,7 @@ class _Export:
 
         So does an excluded item, without any file, because its rows count in ``{total_rows}``.
         """
-        window, unlisted = dataset["window"], dataset["unlisted"]
+        window, unlisted = dataset["window"], _gone(dataset)
         has_excluded = bool(dataset.get("exclusions"))
         first, number = unlisted["items"], unlisted["files"]
         with await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii") as lines:

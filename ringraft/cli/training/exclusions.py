@@ -67,7 +67,14 @@ def lines(done: Answer) -> list[str]:
     if done["still_excluded"]["items"]:
         found.append(f"{games_in_files(done['still_excluded'])} of the selection stay excluded, until you run:")
         found += [f"  {_undoing(done['dataset'], rule)}" for rule in done["still_excluded_by"]]
-    return found
+    return found + uncounted(done)
+
+
+def uncounted(answer: Answer) -> list[str]:
+    """A line if the counts leave out older games."""
+    if not (left := answer.get("uncounted")) or not left["items"]:
+        return []
+    return [f"{games_in_files(left)} are older and not counted yet; ask again, or see ringraft status"]
 
 
 def _undoing(dataset: str, rule: Answer) -> str:

@@ -230,6 +230,29 @@ class IncludeGames(Op):
     by: str = ""
 
 
+@command("seal_games", since=8)
+class SealGames(Op):
+    """Replace a dataset's pages from ``first_page`` up to ``end_page`` by the stored file that has them."""
+
+    key: str
+    born: int
+    first_page: int
+    end_page: int
+    sha256: bytes
+    oldest_wall_ms: int
+    newest_wall_ms: int
+    summary: bytes
+
+
+@command("expire_volume", since=8)
+class ExpireVolume(Op):
+    """Record that none of a volume's games is left to expire."""
+
+    key: str
+    number: int
+    sha256: bytes
+
+
 @command("add_game", since=6, is_keyed=True)
 class AddGame(Op):
     """Register a game, or a new version of it. Result: ``{status: added|exists, name, version}``."""

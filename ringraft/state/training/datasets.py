@@ -150,13 +150,20 @@ def _last_page(
     tables: TrainingTables, dataset: DatasetRecord, holds: Callable[[Totals], bool]
 ) -> GamesPageRecord | None:
     """The last page before which ``holds`` is true, or else the first page."""
-    numbers, pages, key = range(dataset.first_page, dataset.end_page), tables.game_pages, dataset.key
+    pages, key, first = tables.game_pages, dataset.key, _first_page(tables, dataset)
+    numbers = range(first, dataset.end_page)
     count = bisect_right(numbers, False, key=lambda number: not holds(Totals(*pages[key, number].before)))
     return pages[key, numbers[max(0, count - 1)]] if numbers else None
 
 
+def _first_page(tables: TrainingTables, dataset: DatasetRecord) -> int:
+    """Pages may have been sealed or deleted since the caller read ``dataset``."""
+    now = tables.datasets.get(dataset.key)
+    return now.first_page if now is not None and now.born == dataset.born else dataset.end_page
+
+
 def unlisted(tables: TrainingTables, dataset: DatasetRecord) -> Totals:
-    """The totals of the items that are too old to be listed."""
+    """The totals of the items that are too old to be listed in the state."""
     page = tables.game_pages.get((dataset.key, dataset.first_page))
     return Totals(*(dataset.totals if page is None else page.before))
 
@@ -166,7 +173,7 @@ def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: in
     page = _last_page(tables, dataset, lambda before: before.items <= first)
     while page is not None and page.before[0] < end:
         yield page
-        page = tables.game_pages.get((dataset.key, page.number + 1))
+        page = tables.game_pages.get((dataset.key, max(page.number + 1, _first_page(tables, dataset))))
 
 
 def listed(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:

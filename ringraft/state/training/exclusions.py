@@ -31,12 +31,12 @@ def matches(selection: Selection, position: int, one: Played) -> bool:
         and one.wall_ms >= selection.since_wall_ms
         and selection.node in ("", origin.node.lower())
         and selection.item in ("", origin.work_id.lower())
-        and _is_player(selection, origin.generation, origin.version)
+        and is_player(selection, origin.generation, origin.version)
         and (not selection.file or any(sha256 == selection.file for sha256, _ in one.files))
     )
 
 
-def _is_player(selection: Selection, generation: int | None, version: int | None) -> bool:
+def is_player(selection: Selection, generation: int | None, version: int | None) -> bool:
     if selection.version not in (None, version):
         return False
     wanted = selection.generations
@@ -133,7 +133,7 @@ class Filter:
         for one, own in candidates:
             if one.since_wall_ms > summary.newest_wall_ms:
                 continue
-            players = [place for place, player in enumerate(summary.players) if _is_player(one, *player[1:])]
+            players = [place for place, player in enumerate(summary.players) if is_player(one, *player[1:])]
             if not players:
                 continue
             if one.since_wall_ms > summary.oldest_wall_ms:

@@ -352,6 +352,27 @@ class DatasetRecord(Stored):
     state_token: int = 0
     """The lowest fencing token that can be granted after the state was set. An older lease may not replace it."""
     health: Annotated[Health | None, Since(8)] = None
+    first_volume: Annotated[int, Since(8)] = 0
+    end_volume: Annotated[int, Since(8)] = 0
+    """The volumes numbered from ``first_volume`` up to ``end_volume`` exist."""
+
+
+@stored("volume", key=lambda one: (one.key, one.number), since=8)
+class VolumeRecord(Stored):
+    """Older pages of a dataset, which are in a file."""
+
+    key: str
+    number: int
+    sha256: bytes
+    before: Sums
+    after: Sums
+    """The dataset's totals before its first item, and after its last."""
+    oldest_wall_ms: int
+    newest_wall_ms: int
+    summary: bytes
+    """The packed ``volumes.Summary``; empty if that is too large."""
+    is_expired: bool = False
+    """True once none of its games is left to expire."""
 
 
 @stored("games_page", key=lambda one: (one.key, one.number), since=7)
@@ -579,6 +600,7 @@ class TrainingTables(ScheduleTables):
     pins: dict[bytes, PinRecord]
     datasets: dict[str, DatasetRecord]
     game_pages: dict[tuple[str, int], GamesPageRecord]
+    volumes: dict[tuple[str, int], VolumeRecord]
     exclusions: dict[str, ExclusionsRecord]
     campaigns: dict[str, CampaignRecord]
     tallies: dict[str, TallyRecord]

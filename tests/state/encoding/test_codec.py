@@ -188,6 +188,8 @@ EVERY_OP_SINCE_8 = (
     ops.ImportGames("nim_2p", "", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", bytes(32), 41, None),)),
     ops.DistrustNode("w7", 5, "ada", "why"),
     ops.TrustNode("w7", "ada"),
+    ops.SealGames("nim_2p", 3, 0, 2, bytes(32), 5, 9, b"\x90"),
+    ops.ExpireVolume("nim_2p", 0, bytes(32)),
 )
 """The commands that version 8 introduced or gave a new field."""
 
@@ -424,7 +426,11 @@ def every_record_since_7(version: int) -> StateMachine:
         ops.MoveMachine("cheap-1", "ended"),
         ops.RentMachine("cheap", "cheap-2", (machine.index + 1, 1), 400_000, "ab13", bytes(32)),
     )
-    batch = tuple(map(Command, (*noticed, *rented, *(LOG_SINCE_8 if version >= 8 else ()))))
+    sealed = (
+        ops.ImportGames("sealed_2p", "", bytes(32), 0, ((5, 2, 40, ((bytes(32), 1),) * 250),) * 2),
+        ops.SealGames("sealed_2p", machine.index + 1, 0, 1, bytes(32), 5, 9, b""),
+    )
+    batch = tuple(map(Command, (*noticed, *rented, *((*LOG_SINCE_8, *sealed) if version >= 8 else ()))))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, batch))
     return machine
 

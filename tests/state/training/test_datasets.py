@@ -159,9 +159,9 @@ def test_an_import_that_is_repeated_or_resumed_adds_each_game_once():
 
 def test_the_oldest_pages_go_beyond_the_limit_and_all_go_with_their_dataset(monkeypatch):
     monkeypatch.setattr(pages, "PAGE_BYTES", 50)
-    for name, value in (("LISTED_FILES_MAX", 10), ("DELETED_PAGES_MAX", 3)):
+    for name, value in (("UNSEALED_FILES_MAX", 4), ("DELETED_PAGES_MAX", 3)):
         monkeypatch.setattr(changes, name, value)
-    queue = Queue()
+    queue = Queue(Limits(listed_files_max=6))
     for number in range(30):
         queue.done(imported(number, [number]))
     queue.done(training("t", (1000, 0, 0)))

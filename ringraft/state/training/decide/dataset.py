@@ -27,10 +27,11 @@ from ringraft.state.training.generations import number_of
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
+from ringraft.state.training.volumes import UNSEALED_FILES_MAX, VOLUMES_SINCE
 
 DATASETS_MAX = 4096
 LISTED_FILES_MAX = 1_000_000
-"""A dataset lists this many files. Beyond it, the oldest page is dropped; the totals stay."""
+"""Until version 8, a dataset lists this many files. Beyond it, the oldest page is dropped; the totals stay."""
 IMPORT_FILES_MAX = 1000
 """The most files, and the most items, in one command of an import."""
 IMPORTS_REMEMBERED = 64
@@ -132,8 +133,11 @@ def _appended(tables: TrainingTables, dataset: DatasetRecord, items: Iterable[Pl
         records["games_page", (key, page.number)] = page
         totals, next_ms = totals.plus(one), wall_ms + len(one.files)
     changed: Records = dict(records)
+    files_max = tables.limits.listed_files_max + UNSEALED_FILES_MAX
     while (second := tables.game_pages.get((key, first_page + 1))) is not None:
-        if totals.files - Totals(*second.before).files < LISTED_FILES_MAX:
+        if totals.files - Totals(*second.before).files < (
+            files_max if tables.version >= VOLUMES_SINCE else LISTED_FILES_MAX
+        ):
             break
         changed["games_page", (key, first_page)] = None
         first_page += 1
@@ -266,8 +270,10 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
         return Rejected("conflict", f"the training {holder} has the state of {op.key}: cancel it first")
     first_page = min(dataset.end_page, dataset.first_page + DELETED_PAGES_MAX)
     records: Records = {("games_page", (op.key, number)): None for number in range(dataset.first_page, first_page)}
-    if first_page < dataset.end_page:
-        records["dataset", op.key] = replace(dataset, first_page=first_page)
+    first_volume = min(dataset.end_volume, dataset.first_volume + DELETED_PAGES_MAX)
+    records |= {("volume", (op.key, number)): None for number in range(dataset.first_volume, first_volume)}
+    if first_page < dataset.end_page or first_volume < dataset.end_volume:
+        records["dataset", op.key] = replace(dataset, first_page=first_page, first_volume=first_volume)
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
     records |= without_states(tables, op.key)
     records["dataset", op.key] = None

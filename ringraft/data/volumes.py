@@ -1,0 +1,73 @@
+"""Writes and reads the files that hold the older pages of datasets. ``state/training/volumes.py`` describes them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import zlib
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from ringraft.base.filenames import FileName
+from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.store import StoreError
+from ringraft.data.transfer import TransferFailed, Transfers
+from ringraft.state.model import Sums
+from ringraft.state.records import GamesPageRecord, VolumeRecord
+
+MAGIC: Final = b"ringraft-games 1\n"
+"""It is followed by the compressed list of each page's number, totals, items and origins, in msgpack."""
+NAME: Final = FileName("games.volume")
+
+_decode = msgspec.msgpack.Decoder(list[tuple[int, Sums, bytes, bytes]]).decode
+
+
+class VolumeFault(Exception):
+    """A volume cannot be written or read now. The message says why."""
+
+
+def packed(pages: Sequence[GamesPageRecord]) -> bytes:
+    return MAGIC + zlib.compress(
+        msgspec.msgpack.encode([(one.number, one.before, one.items, one.origins) for one in pages])
+    )
+
+
+def unpacked(volume: VolumeRecord, content: bytes) -> list[GamesPageRecord]:
+    if hashlib.sha256(content).digest() != volume.sha256 or not content.startswith(MAGIC):
+        raise VolumeFault(f"file {volume.sha256.hex()} is damaged")
+    return [GamesPageRecord(volume.key, *one) for one in _decode(zlib.decompress(content[len(MAGIC) :]))]
+
+
+class VolumeFiles:
+    """A voter's access to volumes. Its methods raise VolumeFault."""
+
+    def __init__(self, transfers: Transfers, objects: ObjectStore | None) -> None:
+        self._transfers, self._files, self._objects = transfers, transfers.files, objects
+
+    async def write(self, pages: Sequence[GamesPageRecord], *, needs_other: bool) -> bytes:
+        """Store the pages as durably as a user's upload, and return the file's SHA-256."""
+        content = await asyncio.to_thread(packed, pages)
+        try:
+            stored = await self._files.on_disk(self._files.store.put, [content], len(content), "a volume")
+            await self._transfers.replicate(stored.sha256, NAME, needs_other=needs_other)
+        except (TransferFailed, StoreError, OSError) as fault:
+            raise VolumeFault(str(fault)) from None
+        return bytes.fromhex(stored.sha256)
+
+    async def read(self, volume: VolumeRecord) -> list[GamesPageRecord]:
+        try:
+            return await asyncio.to_thread(unpacked, volume, await self._content(volume.sha256.hex()))
+        except (VolumeFault, StoreFault, TransferFailed, StoreError, OSError) as fault:
+            which = f"the items of {volume.key} from position {volume.before[0]} to {volume.after[0]}"
+            raise VolumeFault(f"{which} cannot be read: {fault}") from None
+
+    async def _content(self, sha256: str) -> bytes:
+        if not await self._files.has(sha256):
+            if self._objects is not None and (file := await self._objects.locate(sha256)) is not None:
+                return await self._objects.read(file, 0, file.size_bytes)
+            await self._transfers.fetch(sha256)
+        with await self._files.open(sha256) as opened:
+            return await self._files.on_disk(opened.read)

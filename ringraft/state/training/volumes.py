@@ -1,0 +1,127 @@
+"""The older items of a dataset, which have left the state.
+
+A dataset lists its newest ``Limits.listed_files_max`` files in the state. The leader seals older pages: it stores them
+unchanged in a file, a *volume*, and one command replaces them by a record that names this file. So they are replicated,
+kept and backed up like any file. The record sums the items by worker and by model, which answers most questions about
+exclusions without the file. No window reaches into a volume.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from ringraft.state.model import Sums
+from ringraft.state.training.exclusions import is_player
+from ringraft.state.training.pages import Played, Totals
+from ringraft.state.training.records import DatasetRecord, Selection, TrainingTables, VolumeRecord
+
+VOLUMES_SINCE = 8
+VOLUME_PAGES_MAX = 128
+"""The most pages in a volume, about 12,000 files. Removing them from the state's digest takes a few milliseconds."""
+VOLUMES_MAX = 20_000
+"""A dataset keeps this many volumes, about 240 million files. Beyond it, the oldest is dropped; the totals stay."""
+UNSEALED_FILES_MAX = 1_000_000
+"""While the leader cannot seal, the state lists this many files more. Beyond it, the oldest page is dropped."""
+SUMMARY_BYTES_MAX = 32_768
+"""A volume with a larger summary has none."""
+
+
+class Summary(NamedTuple):
+    """The sums over a volume's items."""
+
+    nodes: dict[str, Sums]
+    """By worker, in lower case."""
+    players: list[tuple[int | None, int | None, Sums]]
+    """By generation and version."""
+
+
+_decode_summary = msgspec.msgpack.Decoder(Summary).decode
+
+
+class Summing:
+    """Makes the summary of a volume."""
+
+    def __init__(self) -> None:
+        self._nodes: dict[str, Totals] = {}
+        self._players: dict[tuple[int | None, int | None], Totals] = {}
+
+    def add(self, items: Iterable[Played]) -> None:
+        for one in items:
+            node, player = one.origin.node.lower(), (one.origin.generation, one.origin.version)
+            self._nodes[node] = self._nodes.get(node, Totals()).plus(one)
+            self._players[player] = self._players.get(player, Totals()).plus(one)
+
+    def packed(self) -> bytes:
+        packed = msgspec.msgpack.encode((self._nodes, [(*player, sums) for player, sums in self._players.items()]))
+        return packed if len(packed) <= SUMMARY_BYTES_MAX else b""
+
+
+def volumes_of(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[VolumeRecord]:
+    """A dataset's volumes, oldest first. Entries may be applied meanwhile."""
+    numbers = range(dataset.first_volume, dataset.end_volume)
+    return filter(None, (tables.volumes.get((dataset.key, number)) for number in numbers))
+
+
+def totals_of(volume: VolumeRecord) -> Totals:
+    return Totals(*volume.after).since(Totals(*volume.before))
+
+
+def sealable_end(tables: TrainingTables, dataset: DatasetRecord, needed_from: int) -> int:
+    """The end of the pages that make the next volume; ``first_page`` if none is due.
+
+    Items from position ``needed_from`` on stay in the state. A volume is due when it is full, or has a twentieth of the
+    files that stay.
+    """
+    limit, end = tables.limits.listed_files_max, dataset.first_page
+    while end < dataset.first_page + VOLUME_PAGES_MAX and (page := tables.game_pages.get((dataset.key, end + 1))):
+        if page.before[0] > needed_from or dataset.totals[3] - page.before[3] < limit:
+            files = (tables.game_pages[dataset.key, number].before[3] for number in (end, dataset.first_page))
+            return end if next(files) - next(files) >= limit / 20 else dataset.first_page
+        end += 1
+    return end
+
+
+def concerning(volume: VolumeRecord, selections: Iterable[Selection]) -> list[Selection]:
+    """Those of the selections that may match an item of the volume."""
+    first, end = volume.before[0], volume.after[0]
+    found = [
+        one
+        for one in selections
+        if one.first < end and (one.end is None or one.end > first) and one.since_wall_ms <= volume.newest_wall_ms
+    ]
+    if not found or not volume.summary:
+        return found
+    nodes, players = _decode_summary(volume.summary)
+    return [
+        one
+        for one in found
+        if (not one.node or one.node in nodes) and any(is_player(one, *player[:2]) for player in players)
+    ]
+
+
+def selected_in(volume: VolumeRecord, selections: Sequence[Selection]) -> Totals | None:
+    """The sums over the items that any of the ``concerning`` selections matches; None if only the file can tell."""
+    if not selections or not volume.summary:
+        return None if selections else Totals()
+    nodes, players = _decode_summary(volume.summary)
+    of_nodes, of_players, is_exact = set[str](), set[int](), True
+    for one in selections:
+        own = {place for place, player in enumerate(players) if is_player(one, *player[:2])}
+        is_whole = one.first <= volume.before[0] and (one.end is None or one.end >= volume.after[0])
+        if one.file or one.item or not is_whole or one.since_wall_ms > volume.oldest_wall_ms:
+            is_exact = False
+        elif not one.node:
+            of_players |= own
+        elif len(own) == len(players):
+            of_nodes.add(one.node)
+        else:
+            is_exact = False
+    if len(of_players) == len(players) or of_nodes >= nodes.keys():
+        return totals_of(volume)
+    if not is_exact or (of_nodes and of_players):
+        return None
+    parts = [*(nodes[name] for name in of_nodes), *(players[place][2] for place in of_players)]
+    return Totals(*map(sum, zip(*parts, strict=True)))

@@ -1,0 +1,206 @@
+"""Games beyond those that the state lists: they are sealed into volumes, expire as set, and can be excluded."""
+
+import itertools
+import random
+
+import msgpack
+import pytest
+
+from ringraft.data.volumes import VolumeFiles
+from ringraft.duties.duty import DutyContext
+from ringraft.duties.file_references import lacking
+from ringraft.duties.sealer import Sealer
+from ringraft.state import commands as ops
+from ringraft.state.model import Limits, NewItem
+from ringraft.state.records import Selection
+from ringraft.state.training import datasets, exclusions, pages, volumes
+from tests.api.fake_node import ApiClient
+from tests.api.files.keeping import DAY_S, HEX, Cluster, name_of
+
+PATH, COUNT = f"/datasets/{HEX}", 40
+GAMES = [f"game{number}" for number in range(COUNT)]
+OLD = set(GAMES[:-2])
+
+
+def origin_of(number):
+    return pages.Origin(f"g{number}", f"w{number % 3 if number else 9}", b"", number // 7, 1 + number // 25)
+
+
+def play(cluster, numbers, key=HEX):
+    for number in numbers:
+        item = (
+            cluster.clock.wall_ms() - 1000 * (COUNT - number),
+            2,
+            5,
+            ((bytes.fromhex(name_of(f"game{number}")), 100),),
+        )
+        source, (variant, _, experiment) = number.to_bytes(32), key.partition(":")
+        cluster.do(ops.ImportGames(variant, experiment, source, 0, (item,), origins=(origin_of(number),)))
+
+
+def sealer(cluster, tmp_path):
+    node = cluster.nodes[cluster.leader]
+    context = DutyContext(node.replica, node.consensus, cluster.clock, cluster.files.leads)
+    files = VolumeFiles(node.transfers, None)
+    return Sealer(context, files, cluster.files, node.settings.data, tmp_path / cluster.leader)
+
+
+@pytest.fixture
+async def start(monkeypatch):
+    """Pages have two items, and volumes three pages. The state lists six files, of which two are the window."""
+    monkeypatch.setattr(pages, "PAGE_BYTES", 90)
+    monkeypatch.setattr(volumes, "VOLUME_PAGES_MAX", 3)
+    cluster = Cluster()
+
+    async def start(**settings):
+        await cluster.start(**settings)
+        cluster.do(ops.Configure(Limits(training_window=2, listed_files_max=6)))
+        return cluster
+
+    yield start
+    await cluster.close()
+
+
+async def listed(api):
+    rows, first = [], 0
+    while first is not None:
+        page = (await api.get(f"{PATH}/items?first={first}&excluded=true"))[1]
+        rows, first = rows + page["items"], page["next"]
+    return rows
+
+
+@pytest.mark.parametrize(
+    ("settings", "expired"),
+    [
+        ({"games_retention_s": DAY_S}, OLD),
+        ({"retention_s": DAY_S, "games_retention_s": 9 * DAY_S}, {"other"}),
+        ({"games_bytes_max": 2950}, set(GAMES[:9])),
+        ({"games_bytes_max": 100}, set(GAMES[:-3])),
+    ],
+)
+async def test_sealed_games_expire_as_set_and_never_sooner_under_a_new_leader(start, tmp_path, settings, expired):
+    cluster, ages = await start(**settings), dict.fromkeys([*GAMES, "other"], 2 * DAY_S)
+    play(cluster, range(COUNT))
+    assert await cluster.expiring(ages) == expired
+    await sealer(cluster, tmp_path).run()
+    assert datasets.unlisted(cluster.tables, cluster.tables.datasets[HEX]).files == COUNT - 6
+    assert await cluster.expiring(ages) == expired
+    cluster.lead("n2")
+    assert await cluster.expiring(ages) <= expired
+    await sealer(cluster, tmp_path).run()
+    assert await cluster.expiring(ages) == expired
+
+
+async def test_an_old_game_that_a_newer_dataset_lists_too_is_within_the_limit_and_counts_once(start, tmp_path):
+    cluster = await start(games_bytes_max=3000)
+    play(cluster, range(COUNT))
+    cluster.clock.advance_ms(3_600_000)
+    play(cluster, [0, 20, 38, 39], f"{HEX}:fork")
+    await sealer(cluster, tmp_path).run()
+    assert await cluster.expiring(dict.fromkeys(GAMES, DAY_S)) == set(GAMES[1:9])
+
+
+async def test_a_volume_is_followed_until_its_games_are_gone_and_keeps_their_origins(start, tmp_path):
+    cluster = await start(games_bytes_max=100)
+    play(cluster, range(COUNT))
+    duty = sealer(cluster, tmp_path)
+    await duty.run()
+    for there, expired in ((GAMES[8:], 6), (GAMES[13:], 12)):
+        await cluster.announce(dict.fromkeys(there, 0))
+        await cluster.files.carry_out(collect_garbage=True)
+        await duty.run()
+        assert (await cluster.get(PATH))["expired"]["files"] == expired
+    await duty.run()
+    assert len(list((tmp_path / "n1").iterdir())) == len(cluster.tables.volumes) - 2
+    needed = [one for one in await lacking(cluster.tables, lambda _: True) if "list of older" in one.by]
+    assert len(needed[0].files) == len(cluster.tables.volumes) - 2
+    async with ApiClient(cluster.nodes["n3"]) as api:
+        assert [one["work_id"] for one in await listed(api)] == [f"g{number}" for number in range(COUNT)]
+    while cluster.do(ops.DeleteDataset(HEX)).value["status"] == "deleting":
+        pass
+    assert not cluster.tables.volumes
+
+
+async def test_pages_stay_in_the_state_while_a_window_has_them(start, tmp_path):
+    cluster = await start()
+    play(cluster, range(10))
+    work_id = cluster.do(ops.Add(NewItem("training", b"\x80", class_key=HEX, window=(0, 2, 0)))).value["work_id"]
+    play(cluster, range(10, COUNT))
+    await sealer(cluster, tmp_path).run()
+    assert datasets.unlisted(cluster.tables, cluster.tables.datasets[HEX]).items == 8
+    cluster.do(ops.Cancel(work_id))
+    await cluster.retire()
+    cluster.do(ops.ExcludeGames(HEX, Selection(generations=(3, 9))))
+    await sealer(cluster, tmp_path).run()
+    assert datasets.unlisted(cluster.tables, cluster.tables.datasets[HEX]).items == 18
+
+
+async def test_sealing_changes_no_answer_about_exclusions(start, tmp_path):
+    bodies = [
+        {"node": "w9"}, {"generations": [1, 2]}, {"item": "g8"}, {"file": name_of("game3")}, {"node": "w1"},
+        {"node": "w2", "version": 2},
+    ]  # fmt: skip
+
+    async def answers(api):
+        found = [(await api.post(f"{PATH}/exclude", body))[1] for body in bodies]
+        shown, rows = (await api.get(PATH))[1], await listed(api)
+        found += [(await api.post(f"{PATH}/include", body))[1] for body in bodies[::-1]]
+        names = ("changed", "excluded", "uncounted", "still_excluded")
+        return [[one[name] for name in names] for one in found], shown["excluded"], shown["unlisted"], rows
+
+    cluster = await start()
+    play(cluster, range(COUNT))
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        before = await answers(api)
+        await sealer(cluster, tmp_path).run()
+        assert len(cluster.tables.volumes) == 6
+        assert await answers(api) == before
+        assert (await api.post(f"{PATH}/exclude", {"item": "g99"}))[0] == 404
+
+
+async def test_distrust_names_the_models_that_were_trained_on_sealed_games(start, tmp_path):
+    cluster = await start()
+    for first in range(0, COUNT, 10):
+        play(cluster, range(first, first + 10))
+        work_id, token = cluster.begin("training", window=(0, 10, 0))
+        cluster.do(ops.Complete(work_id, token, msgpack.packb({"model": name_of(work_id)}), None))
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        before = (await api.post("/admin/distrust", {"node_id": "w9", "dry_run": True}))[1]
+        await sealer(cluster, tmp_path).run()
+        assert cluster.tables.volumes and before["models"][0]["generations"][0] == 1
+        assert (await api.post("/admin/distrust", {"node_id": "w9", "dry_run": True}))[1] == before
+
+
+async def test_a_summary_gives_the_exact_count_or_none(start, tmp_path):
+    cluster, chance, decided = await start(), random.Random(1), 0
+    play(cluster, range(COUNT))
+    items = list(datasets.listed(cluster.tables, cluster.tables.datasets[HEX], 0, COUNT))
+    await sealer(cluster, tmp_path).run()
+    conditions = itertools.product(
+        ("", "w1", "w2"), (None, (0, 0), (2, 3)), (None, 2), (0, items[15][1].wall_ms), (0, 9)
+    )
+    selections = [Selection(node, "", b"", *rest) for node, *rest in conditions]
+    for volume in list(cluster.tables.volumes.values()) * 100:
+        some, expected = chance.sample(selections, 2), pages.Totals()
+        for position, one in items[volume.before[0] : volume.after[0]]:
+            if any(exclusions.matches(selection, position, one) for selection in some):
+                expected = expected.plus(one)
+        found = volumes.selected_in(volume, volumes.concerning(volume, some))
+        assert found in (None, expected)
+        decided += found is not None
+    assert decided > 300
+
+
+async def test_a_volume_that_cannot_be_read_is_a_problem_and_no_game_expires_early(start, tmp_path):
+    cluster = await start(retention_s=DAY_S, games_retention_s=9 * DAY_S)
+    play(cluster, range(COUNT))
+    await sealer(cluster, tmp_path).run()
+    cluster.do(ops.ExcludeGames(HEX, Selection(item="g1", first=1)))
+    for node in cluster.nodes.values():
+        node.files.store.remove(cluster.tables.volumes[HEX, 0].sha256.hex())
+    cluster.lead("n2")
+    await sealer(cluster, tmp_path).run()
+    assert await cluster.expiring(dict.fromkeys(GAMES, 2 * DAY_S)) == set()
+    problems = {one["kind"]: one for one in (await cluster.get("/problems"))["items"]}
+    assert "from position 0 to 6 cannot be read" in str(problems["older_games"])
+    assert (await cluster.get(PATH))["uncounted"]["items"] == 6
