@@ -150,7 +150,7 @@ http:
   json_depth_max: 32       # maximum nesting depth of a body
   waiters_max: 10000       # long polls waiting on one node; each holds a connection
   header_timeout_s: 5      # time allowed for a request's headers to arrive
-  body_timeout_s: 10       # time allowed for a request's body to arrive
+  body_timeout_s: 10       # a request's body is refused after this time without progress; under 512 bytes a second is none
   idle_timeout_s: 30       # idle connections are closed after this; longer than the clients' keep-alive
   requests_per_s: 1000     # rate limit per token and node, with a burst of twice as many; the roles admin and peer have no limit
   connections_max: 12000   # open connections; above waiters_max, so that long polls cannot take them all

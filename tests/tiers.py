@@ -32,6 +32,7 @@ TIERS = {
         # Whole clusters of real processes.
         "integration", "defences", "properties", "run/test_cluster.py", "run/test_dev.py", "run/test_lightning.py",
         "node/enrolment", "node/test_cluster_process.py", "membership/conformance", "relay/test_nat.py",
+        "relay/test_thin_link.py",
         "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json as jsonlib
 import random
 import secrets
@@ -21,6 +20,7 @@ from yarl import URL
 
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.errors import ApiError, ClientError, Unreachable
+from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
 from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
@@ -31,9 +31,11 @@ if TYPE_CHECKING:
     from ringraft.responses.cluster import Problems
 
 TIMEOUT_S: Final = 10.0
-"""Default deadline of a call, including retries."""
+"""Default deadline of a call, including retries. A try goes on beyond it while its body or its answer moves."""
 TRY_S: Final = 3.0
 """Timeout for one address while others remain to be tried. A paused node delays a call by at most this."""
+TRY_S_MAX: Final = 12.0
+"""The timeout doubles up to this while no address answers in time, because the link itself may be that slow."""
 LAST_TRY_S: Final = 0.1
 """The least time that a backoff must leave. A try without time would replace the last error with an unknown outcome."""
 ANSWER_MARGIN_S: Final = 0.25
@@ -118,6 +120,9 @@ class Client:
         self._token = token if callable(token) else _credential(token)
         self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
+        self._try_s = TRY_S
+        self._timed_out: set[str] = set()
+        """The addresses that have timed out since the last answer."""
         self._address_health = AddressBook(time.monotonic, self.rng)
         self._session: aiohttp.ClientSession | None = None
         self._key_prefix = secrets.token_hex(8)
@@ -229,7 +234,7 @@ class Client:
         while True:
             target = base_url(self.url(address)) if address else hint or self.addresses[self._current]
             left_s = max(0.0, end_s - now_s())
-            try_s = left_s if alone else min(left_s, wait_s + TRY_S)
+            try_s = left_s if alone else min(left_s, wait_s + max(TRY_S, self._try_s))
             headers["X-Ringraft-Timeout"] = f"{min(NODE_TIMEOUT_MAX_S, max(0.1, try_s - wait_s - ANSWER_MARGIN_S)):g}"
             # The cluster's ids may become known between retries.
             headers |= {name: value for name, read in self._cluster_headers.items() if (value := read())}
@@ -269,8 +274,7 @@ class Client:
         ``target`` is the path and query. Raises ApiError, Unreachable.
         """
         all_headers = {**headers, **trace_headers(traced_request()), **self._credential(address)}
-        body = None if data is None else io.BytesIO(data)  # aiohttp warns when a large body is passed as bytes.
-        return await self._once(method, URL(address + target, encoded=True), body, all_headers, timeout_s)
+        return await self._once(method, URL(address + target, encoded=True), data, all_headers, timeout_s)
 
     async def download(
         self,
@@ -354,18 +358,21 @@ class Client:
         return pause_s(rounds, self.rng.random(), retry_after_s)
 
     async def _once(
-        self, method: str, url: URL, data: bytes | io.BytesIO | None, headers: Mapping[str, str], try_s: float
+        self, method: str, url: URL, data: bytes | None, headers: Mapping[str, str], try_s: float
     ) -> Answer:
         session, address, begun_s = self.session(), url.authority, time.monotonic()
         try:
             async with (
-                asyncio.timeout(try_s),
+                StallTimeout(try_s) as timeout,
                 session.request(
-                    method, url, data=data, headers=headers, allow_redirects=False, ssl=self._ssl()
+                    method, url, data=timeout.sending(data), headers=headers, allow_redirects=False, ssl=self._ssl()
                 ) as response,
             ):
-                raw = await response.read()
-                self._address_health.succeeded(address, time.monotonic() - begun_s)
+                raw = await timeout.read(response)
+                took_s = time.monotonic() - begun_s
+                self._address_health.succeeded(address, took_s)
+                self._timed_out.clear()
+                self._try_s = min(self._try_s, max(TRY_S, 3 * took_s))
                 body = _parse(raw, response.content_type)
                 if response.status >= 400:
                     raise ApiError(response.status, body, response.headers)
@@ -375,6 +382,10 @@ class Client:
             raise Unreachable(f"cannot connect to {address}: {why_not(error)}", "not_applied") from error
         except TimeoutError as error:
             self._address_health.failed(address)
+            self._timed_out.add(address)
+            if len(self._timed_out) >= len(self.addresses):
+                self._timed_out.clear()
+                self._try_s = min(TRY_S_MAX, 2 * self._try_s)
             raise Unreachable(f"{address} gave no answer within {try_s:.1f} s", "unknown") from error
         except (aiohttp.ClientError, OSError) as error:
             self._address_health.failed(address)

@@ -22,12 +22,15 @@ from yarl import URL
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError, TransferError
+from ringraft.client.slow_links import PIECE_BYTES_MIN, Body, StallTimeout
 
 PART_BYTES: Final = 512 << 20
 """A larger file is stored as several objects of this size. It is part of the store's format, and cannot change."""
 CHUNK_BYTES: Final = 1 << 20
 STALL_S: Final = 60.0
-"""A transfer fails when a chunk takes longer."""
+"""A transfer fails after this time without progress."""
+SLOW_PUT_S: Final = 10.0
+"""A PUT that breaks off sooner is simply repeated."""
 ASK_S: Final = 4.0
 """The time for asking whether the cluster has a store. It allows for one node that does not answer."""
 LOOKUP_S: Final = 10.0
@@ -42,6 +45,10 @@ class NoStore(TransferError):
 
 class Vanished(TransferError):
     """The store no longer has a file that a voter has located."""
+
+
+class Interrupted(TransferError):
+    """Broken connections have cost an upload much. A store keeps nothing of a broken PUT, but a voter does."""
 
 
 def part_sizes(size_bytes: int) -> list[int]:
@@ -98,6 +105,8 @@ class Sending:
     upload: str | None = None
     sent: int = 0
     sent_bytes: int = 0
+    lost_bytes: int = 0
+    """What was sent in slow PUTs that broke off."""
     fault: str | None = None
 
     @classmethod
@@ -123,7 +132,7 @@ class Sending:
 async def upload(
     client: Client, file: BinaryIO, sending: Sending, progress: Callable[[int, int], None] | None = None
 ) -> str:
-    """Upload a file unless it is stored, and return the store's URL. Raises NoStore, ClientError."""
+    """Upload a file unless it is stored, and return the store's URL. Raises NoStore, Interrupted, ClientError."""
     retries, furthest = _Retries(client), 0
     while True:
         try:
@@ -148,6 +157,9 @@ async def upload(
         try:
             await _put(client, URL(step["url"], encoded=True), file, sending, progress)
         except TransferError as error:
+            if sending.lost_bytes > sending.size_bytes // 8:
+                sending.lost_bytes = 0
+                raise Interrupted(str(error)) from None
             sending.fault = str(error)[:FAULT_CHARS_MAX]
             await retries.failed(error)
         else:
@@ -164,7 +176,6 @@ async def _put(
     end = min(sending.size_bytes, first + PART_BYTES)
     headers = {
         "Content-Type": "application/octet-stream",
-        "Content-Length": str(end - first),
         "Content-MD5": base64.b64encode(bytes.fromhex(sending.md5s[sending.sent])).decode(),
         **name_header(sending.name and FileName(sending.name.text)),
     }
@@ -172,18 +183,17 @@ async def _put(
     async def chunks() -> AsyncIterator[bytes]:
         for offset in range(first, end, CHUNK_BYTES):
             yield await asyncio.to_thread(os.pread, file.fileno(), min(CHUNK_BYTES, end - offset), offset)
-            stall.reschedule(asyncio.get_running_loop().time() + STALL_S)
             if progress is not None:
                 progress(offset, sending.size_bytes)
 
+    timeout = StallTimeout(STALL_S)
+    body = Body(chunks, end - first, timeout)
     try:
-        async with (
-            asyncio.timeout(STALL_S) as stall,
-            client.session().put(url, data=chunks(), headers=headers, allow_redirects=False) as answer,
-        ):
+        async with timeout, client.session().put(url, data=body, headers=headers, allow_redirects=False) as answer:
             if answer.status != 200:
                 raise await _refusal(url, answer)
     except (aiohttp.ClientError, OSError) as error:
+        sending.lost_bytes += body.sent_bytes if body.moving_s > SLOW_PUT_S else 0
         raise _unreachable(url, error) from None
     sending.sent_bytes += end - first
 
@@ -235,7 +245,7 @@ class Source:
         part, first = divmod(offset, PART_BYTES)
         url, left = URL(self.urls[part], encoded=True), part_sizes(self.size_bytes)[part] - first
         timeout = aiohttp.ClientTimeout(sock_connect=LOOKUP_S, sock_read=STALL_S)
-        headers = {"Range": f"bytes={first}-", "Accept-Encoding": "identity"}
+        headers, parts, size = {"Range": f"bytes={first}-", "Accept-Encoding": "identity"}, [], 0
         try:
             async with self.client.session().get(
                 url, headers=headers, timeout=timeout, allow_redirects=False, read_bufsize=CHUNK_BYTES,
@@ -245,10 +255,16 @@ class Source:
                     raise await _refusal(url, answer)
                 self.name = self.name or FileName.parse(answer.headers.get(HEADER))
                 while left:
-                    piece = await answer.content.readexactly(min(piece_bytes, left))
-                    left -= len(piece)
-                    yield piece
-        except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
+                    if not (data := await answer.content.read(min(piece_bytes - size, left))):
+                        raise aiohttp.ClientPayloadError
+                    parts.append(data)
+                    size, left = size + len(data), left - len(data)
+                    if size == piece_bytes or not left:
+                        yield b"".join(parts)
+                        parts, size = [], 0
+        except (aiohttp.ClientError, OSError) as error:
+            if size >= PIECE_BYTES_MIN:
+                yield b"".join(parts)
             raise _unreachable(url, error) from None
 
 

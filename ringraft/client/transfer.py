@@ -19,20 +19,15 @@ from urllib.parse import urlencode
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client import presigned
 from ringraft.client.cluster import Answer, Client
-from ringraft.client.errors import ApiError, ClientError, TransferError
+from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
+from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment, Pace
 
 Progress = Callable[[int, int], None]
 """Called with the bytes done and the total."""
 
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
-PIECE_BYTES_MIN: Final = 64 << 10
-PIECE_BYTES_MAX: Final = 4 << 20
-PIECE_S: Final = 1.0
-"""The target duration of one chunk: the size doubles below it and halves above it.
-
-A node allows 10 s for a request body, so a slow link needs small chunks.
-"""
 PIECE_TIMEOUT_S: Final = 12.0
+"""A chunk fails after this time without progress."""
 VERIFIED_BYTES_PER_S: Final = 20 << 20
 """The read speed of a slow disk, used to extend the timeout of the last chunk.
 
@@ -56,34 +51,37 @@ class _Transfer:
         """The addresses still to try. The first one is in use."""
         self._failures = 0
         self._progress_s = time.monotonic()
-        self._took_s = 0.0
-        self.piece_bytes = 4 * PIECE_BYTES_MIN
+        self.pace = Pace()
+        self.investment = Investment()
+        """What an upload has spent on the address in use."""
 
     async def send(
         self, method: str, target: str, data: bytes | None, headers: dict[str, str], timeout_s: float = PIECE_TIMEOUT_S
     ) -> Answer:
         begun_s = time.monotonic()
         answer = await self._client.send(method, self._addresses[0], target, data, headers, timeout_s)
-        self._took_s = time.monotonic() - begun_s
+        self.pace.took(len(data or answer.content), time.monotonic() - begun_s)
         return answer
 
     def record_progress(self) -> None:
-        """Record that the last request made progress, and adapt the chunk size."""
+        """Record that the last request made progress."""
         self._failures, self._progress_s = 0, time.monotonic()
-        wanted = self.piece_bytes * 2 if self._took_s < PIECE_S else self.piece_bytes // 2
-        self.piece_bytes = max(PIECE_BYTES_MIN, min(PIECE_BYTES_MAX, wanted))
 
     async def failed(self, error: ClientError, *, same_address: bool = False) -> None:
         """Back off and switch to the next address. Raises ``error`` once all were tried and the timeout has passed."""
         if isinstance(error, ApiError) and error.status in (401, 403):
             raise error
+        self.pace.failed()
+        if isinstance(error, Unreachable) and self.investment.is_worth_resuming():
+            await asyncio.sleep(self._client.backoff_s(1))
+            return
         self._failures += 1
         rounds = self._failures if same_address else self._failures // len(self._addresses)
         if rounds and self._failures > 1 and time.monotonic() - self._progress_s > self._client.timeout_s:
             raise error
-        self.piece_bytes = max(PIECE_BYTES_MIN, self.piece_bytes // 4)
         if not same_address and not (isinstance(error, ApiError) and error.status == 429):
             self._addresses.append(self._addresses.pop(0))
+            self.investment = Investment()
         if rounds:
             await asyncio.sleep(self._client.backoff_s(rounds))
 
@@ -108,7 +106,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
     with await asyncio.to_thread(_open_regular, path) as file:
         before = os.fstat(file.fileno())
         if await presigned.has_store(client):
-            with contextlib.suppress(presigned.NoStore):
+            with contextlib.suppress(presigned.NoStore, presigned.Interrupted):
                 return await _put_in_store(client, path, file, progress)
         sha256 = await asyncio.to_thread(hash_file, file)
         transfer, name = _Transfer(client), FileName.of(path.name)
@@ -119,6 +117,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
             if offset > furthest:
                 furthest = offset
                 transfer.record_progress()
+                transfer.investment.moved()
             if progress is not None:
                 progress(offset, before.st_size)
 
@@ -166,7 +165,7 @@ async def _upload(
     """Send the part that the node lacks. The node answers the first chunk with the offset to resume from."""
     offset = 0
     while True:
-        piece = await asyncio.to_thread(os.pread, file.fileno(), min(transfer.piece_bytes, size - offset), offset)
+        piece = await asyncio.to_thread(os.pread, file.fileno(), min(transfer.pace.piece_bytes, size - offset), offset)
         headers = {"Content-Type": "application/octet-stream", **name_header(name)}
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
@@ -331,7 +330,7 @@ async def _download(
 
 
 async def _get_piece(transfer: _Transfer, path: str, query: str, offset: int) -> Answer:
-    headers = {"Range": f"bytes={offset}-{offset + transfer.piece_bytes - 1}"}
+    headers = {"Range": f"bytes={offset}-{offset + transfer.pace.piece_bytes - 1}"}
     try:
         return await transfer.send("GET", path + query, None, headers)
     except ApiError as error:

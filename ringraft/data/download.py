@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -14,17 +15,21 @@ from typing import Final
 import aiohttp
 
 from ringraft.base.filenames import FileName
+from ringraft.client.slow_links import PIECE_BYTES_MAX
 from ringraft.data.files import Files
-from ringraft.data.store import CHUNK_BYTES
 
-PIECE_BYTES: Final = 4 * CHUNK_BYTES
-"""The size of one request: small enough to arrive within the body timeout on a slow link."""
+PIECE_BYTES: Final = PIECE_BYTES_MAX
+"""The largest piece of one request."""
 SOURCES_MAX: Final = 4
 """Peers used in parallel for one file. More would only compete for this node's link."""
 WINDOW_PIECES: Final = 2 * SOURCES_MAX
 """Maximum pieces that may be requested or buffered beyond the first missing one."""
 LATE_S: Final = 3.0
-"""After this time, an idle peer is asked for a piece that another peer has not delivered yet."""
+"""After this time, an idle peer is asked for a piece that another peer has not delivered yet.
+
+If pieces take longer, as on a slow link, it is ``LATE_PIECES`` times what the last one took.
+"""
+LATE_PIECES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,16 +62,21 @@ class Download:
         sha256: str,
         size: int,
         offset: int,
-        fetch_piece: Callable[[Peer, int], Awaitable[bytes]],
+        fetch_piece: Callable[[Peer, int, int], Awaitable[bytes]],
         name: FileName | None = None,
+        piece_bytes: Callable[[Peer], int] = lambda peer: PIECE_BYTES,
     ) -> None:
-        """``fetch_piece`` fetches the piece at an offset from a peer. It raises one of ``FAULTS`` on failure."""
+        """``fetch_piece`` takes a peer, an offset and a length. It raises one of ``FAULTS`` on failure."""
         self._files = files
         self._sha256 = sha256
         self._size = size
         self._fetch_piece = fetch_piece
         self._name = name
-        self._written = offset
+        self._piece_bytes = piece_bytes
+        self._lengths: dict[int, int] = {}
+        """By offset, the length of each piece that is not written yet."""
+        self._late_s = LATE_S
+        self.written = offset
         self._next = offset
         """The offset of the first piece that has not been requested."""
         self._failed_offsets: list[int] = []
@@ -98,7 +108,7 @@ class Download:
 
     @property
     def _is_whole(self) -> bool:
-        return self._written >= self._size
+        return self.written >= self._size
 
     async def _until_whole(self) -> None:
         async with self._progress:
@@ -107,40 +117,43 @@ class Download:
     async def _download_from(self, peers: Iterator[Peer]) -> None:
         """Download pieces from one peer, and move on to the next unused peer when it fails."""
         for peer in peers:
-            while (start := await self._next_offset()) is not None:
+            while (start := await self._next_offset(peer)) is not None:
+                begun_s = time.monotonic()
                 try:
-                    piece = await self._fetch_piece(peer, start)
+                    piece = await self._fetch_piece(peer, start, self._lengths[start])
                 except FAULTS as fault:
                     self.faults[peer] = str(fault) or type(fault).__name__
                     await self._failed(start)
                     break
                 self.sources.add(peer)
+                self._late_s = max(LATE_S, LATE_PIECES * (time.monotonic() - begun_s))
                 await self._take(start, piece)
             else:
                 return
 
-    async def _next_offset(self) -> int | None:
+    async def _next_offset(self, peer: Peer) -> int | None:
         """Wait for a piece to request and return its offset; None when the file is complete."""
         is_late = False
         async with self._progress:
             while not self._is_whole:
-                start = self._wanted(is_late=is_late)
+                start = self._wanted(peer, is_late=is_late)
                 if start is not None:
                     self._in_flight[start] = self._in_flight.get(start, 0) + 1
                     return start
                 try:
-                    async with asyncio.timeout(LATE_S):
+                    async with asyncio.timeout(self._late_s):
                         await self._progress.wait()
                 except TimeoutError:
                     is_late = True
         return None
 
-    def _wanted(self, *, is_late: bool) -> int | None:
+    def _wanted(self, peer: Peer, *, is_late: bool) -> int | None:
         if self._failed_offsets:
             return heapq.heappop(self._failed_offsets)
-        if self._next < min(self._size, self._written + WINDOW_PIECES * PIECE_BYTES):
-            self._next += PIECE_BYTES
-            return self._next - PIECE_BYTES
+        if self._next < self._size and len(self._lengths) < WINDOW_PIECES:
+            start, self._next = self._next, self._next + self._piece_bytes(peer)
+            self._lengths[start] = self._next - start
+            return start
         return min((start for start, asked in self._in_flight.items() if asked == 1), default=None) if is_late else None
 
     async def _failed(self, start: int) -> None:
@@ -157,7 +170,8 @@ class Download:
             if self._in_flight.pop(start, None) is None:
                 return  # Another peer delivered this piece first.
             self._buffered[start] = piece
-            while (following := self._buffered.pop(self._written, None)) is not None:
-                taken = await self._files.append(self._sha256, self._written, self._size, following, self._name)
-                self._written = taken.offset
+            while (following := self._buffered.pop(self.written, None)) is not None:
+                del self._lengths[self.written]
+                taken = await self._files.append(self._sha256, self.written, self._size, following, self._name)
+                self.written = taken.offset
             self._progress.notify_all()

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
 import json
 import logging
 import os
+import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -22,6 +23,7 @@ import aiohttp
 
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
+from ringraft.client.slow_links import PIECE_BYTES_MIN, Investment, Pace, StallTimeout
 from ringraft.data import download
 from ringraft.data.download import FAULTS, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
@@ -31,7 +33,9 @@ from ringraft.tls.channel import CLEAR, Channel
 log = logging.getLogger(__name__)
 
 PIECE_TIMEOUT_S: Final = 30.0
-"""The timeout for one piece. A retry resumes after the last complete piece."""
+"""A piece fails after this time without progress. A retry resumes after the last complete piece."""
+PACES_MAX: Final = 256
+"""The most peers and directions whose pace is remembered."""
 VERIFIED_BYTES_PER_S: Final = 20 << 20
 """The last piece of an upload gets extra time at this rate, for the peer to hash the whole file."""
 DISTRUST_S: Final = 3600.0
@@ -123,8 +127,19 @@ class Transfers:
         self._channel = channel
         self._fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """One download per file at a time, since both would write the same partial file."""
+        self._paces: dict[tuple[str, str], Pace] = {}
         self.synced_bytes = Counter(dict.fromkeys((INPUT, COPY, RESULT), 0))
         """Bytes transferred, by reason."""
+
+    def _pace(self, method: str, peer: Peer) -> Pace:
+        key = method, peer.url
+        pace = self._paces[key] = self._paces.pop(key) if key in self._paces else Pace()
+        if len(self._paces) > PACES_MAX:
+            del self._paces[next(iter(self._paces))]
+        return pace
+
+    def _piece_bytes(self, method: str, peer: Peer) -> int:
+        return min(download.PIECE_BYTES, self._pace(method, peer).piece_bytes)
 
     async def fetch(self, sha256: str, *, first: Sequence[Peer] = (), why: str = INPUT) -> None:
         """Download the file unless it is already stored.
@@ -166,7 +181,7 @@ class Transfers:
         """Return the file's size once it is stored, else None. Peers' errors go into ``errors``. Raises StoreError."""
         for number, peer in enumerate(peers):
             try:
-                piece = await self._piece(peer, sha256, 0)
+                piece = await self._paced_piece(peer, sha256, 0, self._piece_bytes("GET", peer))
             except FAULTS as fault:
                 errors[peer.url] = str(fault) or type(fault).__name__
                 continue
@@ -178,22 +193,27 @@ class Transfers:
         """Download the rest of a file. ``first`` is its first piece, which came from ``peers[0]``."""
         size = first.file_bytes
 
-        async def ask(peer: Peer, offset: int) -> bytes:
-            piece = first if offset == 0 and peer is peers[0] else await self._piece(peer, sha256, offset)
+        async def ask(peer: Peer, offset: int, length: int) -> bytes:
+            is_first = offset == 0 and length == len(first.data) and peer is peers[0]
+            piece = first if is_first else await self._paced_piece(peer, sha256, offset, length)
             if piece.file_bytes != size:
                 raise Refused(
                     f"the peer reports a file size of {piece.file_bytes} bytes, but {peers[0].url} reports {size}"
                 )
             return piece.data
 
-        for _ in range(RESUMES_MAX):
+        gaps = 0
+        while gaps < RESUMES_MAX:
             offset = await self.files.arrived(sha256, size)
-            incoming = Download(self.files, sha256, size, offset, ask, first.name)
+            sizes = iter([len(first.data)] if offset == 0 else [])
+            piece_bytes = partial(self._next_length, sizes)
+            incoming = Download(self.files, sha256, size, offset, ask, first.name, piece_bytes)
             try:
                 if offset == size:
                     return (await self.files.append(sha256, size, size, b"", first.name)).is_whole
                 is_whole = await incoming.run(peers)
             except Gap:
+                gaps += 1
                 continue  # A concurrent upload has moved the offset; resume from there.
             except HashMismatch:
                 if offset == 0 and len(incoming.sources) == 1:
@@ -202,8 +222,20 @@ class Transfers:
             errors |= {peer.url: fault for peer, fault in incoming.faults.items()}
             if is_whole:
                 log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(incoming.sources))
-            return is_whole
+            if is_whole or incoming.written - offset <= len(first.data):
+                return is_whole
         return False
+
+    def _next_length(self, first: Iterator[int], peer: Peer) -> int:
+        return next(first, None) or self._piece_bytes("GET", peer)
+
+    async def _paced_piece(self, peer: Peer, sha256: str, offset: int, length: int) -> Piece:
+        pace = self._pace("GET", peer)
+        async with pace.turn():
+            begun_s = time.monotonic()
+            piece = await self._piece(peer, sha256, offset, length)
+        pace.took(len(piece.data), time.monotonic() - begun_s)
+        return piece
 
     async def read(self, sha256: str, offset: int, length: int, *, skip: Collection[str] = ()) -> Piece:
         """Read up to ``length`` bytes of a file from a peer, without storing them. Raises TransferFailed.
@@ -325,29 +357,30 @@ class Transfers:
 
         Returns whether it holds the file, or None without an answer. Errors go into ``errors``.
         """
-        try:
-            await self._upload_pieces(peer, sha256, renames)
-        except Refused as fault:
-            errors[peer.url] = str(fault)
-            return False
-        except FAULTS as fault:
-            errors[peer.url] = str(fault) or type(fault).__name__
-            return None
-        return True
+        investment = Investment()
+        while True:
+            try:
+                await self._upload_pieces(peer, sha256, renames, investment)
+            except Refused as fault:
+                errors[peer.url] = str(fault)
+                return False
+            except FAULTS as fault:
+                errors[peer.url] = str(fault) or type(fault).__name__
+                if not investment.is_worth_resuming():
+                    return None
+                await asyncio.sleep(RETRY_S)
+            else:
+                return True
 
-    async def _piece(self, peer: Peer, sha256: str, offset: int, length: int | None = None) -> Piece:
-        """Fetch ``length`` bytes at ``offset`` from the peer; fewer at the end of the file.
-
-        ``length`` defaults to ``PIECE_BYTES``.
-        """
-        length = length or download.PIECE_BYTES
+    async def _piece(self, peer: Peer, sha256: str, offset: int, length: int) -> Piece:
+        """Fetch ``length`` bytes at ``offset`` from the peer; fewer at the end of the file."""
         path = f"/data/file/{sha256}"
         headers = {
             **self._credential(peer, "GET", path, b""),
             "Range": f"bytes={offset}-{offset + length - 1}",
         }
         async with (
-            asyncio.timeout(PIECE_TIMEOUT_S),
+            StallTimeout(PIECE_TIMEOUT_S) as timeout,
             self._session.get(
                 peer.url + path, headers=headers, allow_redirects=False, **self._channel.towards(peer.node_id)
             ) as answer,
@@ -362,6 +395,7 @@ class Transfers:
             piece = b""
             async for part in answer.content.iter_any():
                 piece += part
+                timeout.moved(len(part))
                 if len(piece) > length:
                     raise Refused("the peer sent more bytes than were requested")
         if len(piece) != min(length, int(size) - offset):
@@ -369,18 +403,25 @@ class Transfers:
             raise Refused(f"the peer sent only {len(piece)} bytes at offset {offset} of a file of {size} bytes")
         return Piece(piece, int(size), name, peer)
 
-    async def _upload_pieces(self, peer: Peer, sha256: str, renames: bool) -> None:
+    async def _upload_pieces(self, peer: Peer, sha256: str, renames: bool, investment: Investment) -> None:
         name = await self.files.name(sha256)
         name = name and replace(name, renames=renames)
-        size = await self.files.on_disk(self.files.store.size, sha256)
+        size, pace = await self.files.on_disk(self.files.store.size, sha256), self._pace("PUT", peer)
         with await self.files.on_disk(self.files.store.open, sha256) as file:
-            offset, length = 0, 1 if size > PROBED_BYTES_MIN else download.PIECE_BYTES
+            offset, sent = 0, 0
             # The peer chooses the next offset. The loop is bounded in case it never advances.
-            for _ in range(2 * (size // download.PIECE_BYTES + 2)):
-                piece = await self.files.on_disk(os.pread, file.fileno(), length, offset)
-                offset, length = await self._put(peer, sha256, offset, size, piece, name), download.PIECE_BYTES
+            while sent < 2 * size + 4 * PIECE_BYTES_MIN:
+                async with pace.turn():
+                    length = 1 if not sent and size > PROBED_BYTES_MIN else self._piece_bytes("PUT", peer)
+                    piece = await self.files.on_disk(os.pread, file.fileno(), length, offset)
+                    begun_s, before = time.monotonic(), offset
+                    offset = await self._put(peer, sha256, offset, size, piece, name)
+                pace.took(len(piece), time.monotonic() - begun_s)
                 if offset >= size:
                     return
+                if sent and offset > before:
+                    investment.moved()
+                sent += len(piece) if offset > before else max(len(piece), PIECE_BYTES_MIN)
         raise Refused("the upload makes no progress, because the peer keeps requesting earlier offsets")
 
     async def _put(self, peer: Peer, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None) -> int:
@@ -390,11 +431,12 @@ class Transfers:
         headers |= name_header(name)
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
+        hashing_s = size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0
         async with (
-            asyncio.timeout(PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)),
+            StallTimeout(PIECE_TIMEOUT_S + hashing_s) as timeout,
             self._session.put(
                 peer.url + path,
-                data=io.BytesIO(piece),  # aiohttp warns about large bytes objects.
+                data=timeout.sending(piece),
                 headers=headers,
                 allow_redirects=False,
                 **self._channel.towards(peer.node_id),
@@ -406,6 +448,8 @@ class Transfers:
             except (ValueError, AttributeError) as fault:
                 raise Refused(f"the peer answered HTTP {answer.status} without a JSON object") from fault
         self.synced_bytes[RESULT] += len(piece)
+        if answer.status == 400:
+            raise TimeoutError("the piece did not reach the peer in time")
         if answer.status not in (200, 409) or not isinstance(following, int) or not 0 <= following <= size:
             detail = str(body.get("detail", ""))[:ANSWER_SHOWN_MAX]
             raise Refused(f"the peer answered HTTP {answer.status}: {detail}")

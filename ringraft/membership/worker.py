@@ -27,6 +27,9 @@ REFRESH_MEMBERS = 8
 In a large cluster it is fetched every (members / 8) heartbeats, so a response carries 8 members on average.
 """
 
+LATE_TIMES = 2
+"""A heartbeat without an answer is given up after this many peer timeouts."""
+
 QUICK_BEATS = 8
 QUICK_SHARE = 0.05
 """Until a voter accepts it, a node sends its first 8 heartbeats at this fraction of the usual interval."""
@@ -99,6 +102,9 @@ class WorkerMembership:
         self._watchers = Watchers()
         self._refusals = DedupedWarnings()
         self._task: asyncio.Task[None] | None = None
+        self._requests: set[asyncio.Task[Mapping[str, Any] | Unreachable]] = set()
+        self._wait_s = timers.heartbeat_s
+        """How long an answer is waited for before the next voter is tried. It grows on a slow link."""
 
     async def start(self) -> None:
         """Start sending heartbeats."""
@@ -114,8 +120,12 @@ class WorkerMembership:
         last_voter = self._members.get(self._answer.node_id) if self._answer is not None else None
         first = (self._target or self._next_target(), *(last_voter.addresses[:1] if last_voter is not None else ()))
         for target in dict.fromkeys((*first, self._next_target(), self._next_target())):
+            self._wait_s = self._timers.heartbeat_s
             if await self._send(target) is not None:
-                return
+                break
+        for request in self._requests:
+            request.cancel()
+        await asyncio.gather(*self._requests, return_exceptions=True)
 
     def members(self) -> Mapping[str, Member]:
         """Return the voter's member list with current ages, plus this node."""
@@ -282,8 +292,15 @@ class WorkerMembership:
         is_stale = self._beats % max(REFRESH_BEATS, len(self._members) // REFRESH_MEMBERS) == 0
         view = "" if self._answer is None or is_stale else self._answer.view
         body = heartbeat_body(self._cluster_id, self._own, view, ())
+        request = asyncio.create_task(self._request(address, body), name="heartbeat-request")
+        self._requests.add(request)
+        request.add_done_callback(self._requests.discard)
+        await asyncio.wait([request], timeout=self._wait_s)
         try:
-            return parse_answer(await self._transport.send(address, body, timeout_s=self._timers.heartbeat_s))
+            found = request.result() if request.done() else Unreachable(f"{address} gave no answer in time")
+            if isinstance(found, Unreachable):
+                raise found
+            return parse_answer(found)
         except (Unreachable, BadHeartbeat) as fault:
             log.debug("heartbeat failed action=heartbeat_failed to=%s fault=%s", address, fault)
             if isinstance(fault, Unauthenticated):
@@ -292,6 +309,18 @@ class WorkerMembership:
                 message = "cannot register yet action=register_waits voter=%s error=%s"
                 self._refusals.log(log, address, message, address, str(fault))
             return None
+
+    async def _request(self, address: str, body: Mapping[str, Any]) -> Mapping[str, Any] | Unreachable:
+        """It goes on when its answer is late. On a link that is full of uploads it then still arrives, and its
+        connection stays open, where a new one would need three round trips.
+        """
+        timers, begun_s = self._timers, self._clock.monotonic_s()
+        try:
+            answer = await self._transport.send(address, body, timeout_s=LATE_TIMES * timers.dead_s)
+        except Unreachable as fault:
+            return fault
+        self._wait_s = min(timers.suspect_s, max(timers.heartbeat_s, 2 * (self._clock.monotonic_s() - begun_s)))
+        return answer
 
     async def _on_response(self, target: str, answer: Answer) -> None:
         if answer.accepted and self._founding_id not in (None, answer.founding_id or self._founding_id):

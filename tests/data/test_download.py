@@ -18,7 +18,7 @@ async def test_disk_error_cancels_outstanding_requests() -> None:
     async def refuse(*_: object) -> None:
         raise StoreError("full")
 
-    async def ask(peer: Peer, start: int) -> bytes:
+    async def ask(peer: Peer, start: int, length: int) -> bytes:
         if peer.url == "quick":
             return b"x"
         try:

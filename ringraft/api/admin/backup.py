@@ -16,6 +16,7 @@ from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Choice, Field
+from ringraft.client.slow_links import SLICE_BYTES
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.rescue.live import backup_frames
 
@@ -71,8 +72,9 @@ async def _stream(call: Call) -> web.StreamResponse:
             await response.prepare(call.request)
             await response.write(first)
             async for frame in frames:
-                stall_timeout.reschedule(asyncio.get_running_loop().time() + STALL_S)
-                await response.write(frame)
+                for start in range(0, len(frame), SLICE_BYTES):
+                    stall_timeout.reschedule(asyncio.get_running_loop().time() + STALL_S)
+                    await response.write(frame[start : start + SLICE_BYTES])
                 sent += len(frame)
     except (TimeoutError, ArchiveBusy, sqlite3.Error) as error:
         if not response.prepared:

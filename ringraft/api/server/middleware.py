@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -29,11 +30,14 @@ from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document, problem_from_faults
 from ringraft.base.schema import NAME, Checker, Number, Object, shown
 from ringraft.client.cluster import CLUSTER_HEADER, FOUNDING_HEADER
+from ringraft.client.slow_links import BYTES_PER_S_MIN, StallTimeout
 from ringraft.telemetry import trace
 
 log = logging.getLogger(__name__)
 
 REQUEST_ID_CHARS_MAX = 64
+SLOW_BODIES_MAX = 32
+"""Bodies from one address that may take longer than ``http.body_timeout_s``. Each holds memory meanwhile."""
 TIMEOUT_HEADER = "X-Ringraft-Timeout"
 KEY_HEADER = "Idempotency-Key"
 EVENT_STREAM = "text/event-stream"
@@ -57,6 +61,7 @@ class Middleware:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._endpoints: dict[tuple[str, str], _Endpoint] = {}
+        self._slow_bodies: Counter[str | None] = Counter()
 
     def handler(self, route: Route) -> WebHandler:
         """Register ``route`` and return its aiohttp handler."""
@@ -197,19 +202,52 @@ class Middleware:
         request, http = call.request, call.node.settings.http
         raw: bytes | None = None
         if route.takes_bytes:
-            call.body = await _read(request, http.batch_body_bytes_max, http.body_timeout_s)
+            call.body = await self._read(call, http.batch_body_bytes_max)
         elif checker is None:
             if request.method != "GET" and request.can_read_body:
-                await _read(request, http.body_bytes_max, http.body_timeout_s)
+                await self._read(call, http.body_bytes_max)
         elif not request.can_read_body and not route.body_required:
             call.body = {}
         else:
             self._check_media_type(request)
             limit = http.batch_body_bytes_max if route.body_limit is BodyLimit.BATCH else http.body_bytes_max
-            raw = await _read(request, limit, http.body_timeout_s)
+            raw = await self._read(call, limit)
         if signature is not None:
             signature.check_body(call.body if route.takes_bytes else raw or b"")
         return raw
+
+    async def _read(self, call: Call, limit: int) -> bytes:
+        """Read a body of at most ``limit`` bytes. A known caller may take as long as it keeps sending."""
+        request, timeout_s = call.request, call.node.settings.http.body_timeout_s
+        if request.content_length is not None and request.content_length > limit:
+            raise _too_large(limit)
+        parts: list[bytes] = []
+        size, begun_s, address = 0, time.monotonic(), request.remote
+        may_be_slow = (
+            not request.content.is_eof() and call.principal is not NOBODY
+            and self._slow_bodies[address] < SLOW_BODIES_MAX
+        )  # fmt: skip
+        if may_be_slow:
+            self._slow_bodies[address] += 1
+        try:
+            async with StallTimeout(timeout_s) as timeout:
+                async for part in request.content.iter_any():
+                    size += len(part)
+                    if size > limit:
+                        raise _too_large(limit)
+                    parts.append(part)
+                    if may_be_slow:
+                        timeout.moved(len(part))
+        except TimeoutError:
+            rate = f", or at {BYTES_PER_S_MIN} bytes a second" if may_be_slow else ""
+            raise Problem("bad_json", f"the body did not arrive within {timeout_s:g} s{rate}", closes=True) from None
+        except web.RequestPayloadError as error:
+            raise Problem("bad_json", f"the body is malformed: {error}", closes=True) from None
+        finally:
+            if may_be_slow:
+                self._slow_bodies -= Counter([address])
+                call.end_s += time.monotonic() - begun_s
+        return b"".join(parts)
 
     async def _recheck(self, call: Call, route: Route, checker: Checker) -> None:
         """Validate a rejected body again once the cluster's limits are known.
@@ -350,26 +388,6 @@ def check_cluster(call: Call) -> None:
 def unauthenticated() -> Problem:
     """The 401 error. It does not reveal whether the credential was missing or unknown."""
     return Problem("unauthenticated", "send the cluster secret or a token as Authorization: Bearer …")
-
-
-async def _read(request: web.Request, limit: int, timeout_s: float) -> bytes:
-    """Read a body of at most ``limit`` bytes within ``timeout_s`` seconds."""
-    if request.content_length is not None and request.content_length > limit:
-        raise _too_large(limit)
-    parts: list[bytes] = []
-    size = 0
-    try:
-        async with asyncio.timeout(timeout_s):
-            async for part in request.content.iter_any():
-                size += len(part)
-                if size > limit:
-                    raise _too_large(limit)
-                parts.append(part)
-    except TimeoutError:
-        raise Problem("bad_json", f"the body did not arrive within {timeout_s:g} s", closes=True) from None
-    except web.RequestPayloadError as error:
-        raise Problem("bad_json", f"the body is malformed: {error}", closes=True) from None
-    return b"".join(parts)
 
 
 def _too_large(limit: int) -> Problem:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 from collections.abc import Sequence
@@ -13,10 +14,12 @@ from ringraft.client import ApiError, Client, ClientError, presigned
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import Gap
 from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, StoreError
-from ringraft.data.transfer import RESULT, RESUMES_MAX, StoreUnavailable, TransferFailed, Transfers
+from ringraft.data.transfer import PATIENCE_S, RESULT, RESUMES_MAX, StoreUnavailable, TransferFailed, Transfers
 
 UNFINISHED_MAX: Final = 1024
 """The most failed uploads whose digests and progress are remembered for the next try."""
+AT_ONCE: Final = 8
+"""Uploads, and downloads, of one node. On a slow link more would take the link from heartbeats and renewals."""
 
 
 class StoreTransfers(Transfers):
@@ -31,6 +34,9 @@ class StoreTransfers(Transfers):
         self._has_store = False
         self._ask_at_s = 0.0
         self._unfinished: dict[str, presigned.Sending] = {}
+        self._uploads, self._downloads = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(AT_ONCE)
+        self._through_voter: set[str] = set()
+        """Files whose upload broke off on a slow link. They go to a voter, which keeps what has arrived."""
 
     async def _uses_store(self) -> bool:
         if not self._has_store and self._clock.monotonic_s() >= self._ask_at_s:
@@ -84,7 +90,7 @@ class StoreTransfers(Transfers):
     async def _receive(self, source: presigned.Source, offset: int) -> None:
         if offset == source.size_bytes:
             await self.files.append(source.sha256, offset, offset, b"", source.name)
-        async with contextlib.aclosing(source.pieces(offset, PIECE_BYTES)) as pieces:
+        async with self._downloads, contextlib.aclosing(source.pieces(offset, PIECE_BYTES)) as pieces:
             async for piece in pieces:
                 if (await self.files.append(source.sha256, offset, source.size_bytes, piece, source.name)).is_whole:
                     return
@@ -92,10 +98,17 @@ class StoreTransfers(Transfers):
 
     async def deliver(self, sha256: str) -> int:
         """Upload the file to the store, or without one to other nodes. Raises TransferFailed, StoreError."""
-        if await self._uses_store():
-            with contextlib.suppress(presigned.NoStore):
-                await self.upload(sha256)
-                return 1
+        if not await self._uses_store():
+            return await super().deliver(sha256)
+        if sha256 in self._through_voter:
+            errors: dict[str, str] = {}
+            # The voter puts the file into the store, and the upload below then finds it there.
+            for voter in await self._upload_to_voters(sha256, 1, errors, self._clock.monotonic_s() + PATIENCE_S):
+                await self._have_replicated(voter, sha256)
+            self._through_voter.discard(sha256)
+        with contextlib.suppress(presigned.NoStore):
+            await self.upload(sha256)
+            return 1
         return await super().deliver(sha256)
 
     async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
@@ -119,7 +132,8 @@ class StoreTransfers(Transfers):
                 sending.is_checkpoint = await self.files.on_disk(file.read, len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC
             sending.name, sending.age_s, before = name and replace(name, renames=renames), age_s, sending.sent_bytes
             try:
-                url = await presigned.upload(self._cluster, file, sending)
+                async with self._uploads:
+                    url = await presigned.upload(self._cluster, file, sending)
             except presigned.NoStore:
                 self._has_store = False
                 raise
@@ -128,6 +142,8 @@ class StoreTransfers(Transfers):
                     raise NoRoom(error.detail) from None
                 if len(self._unfinished) < UNFINISHED_MAX:
                     self._unfinished[sha256] = sending
+                    if isinstance(error, presigned.Interrupted) and not self.is_durable:
+                        self._through_voter.add(sha256)
                 raise StoreUnavailable(f"file {sha256} cannot be uploaded: {presigned.reason(error)}") from None
             finally:
                 self.synced_bytes[RESULT] += sending.sent_bytes - before

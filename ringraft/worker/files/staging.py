@@ -108,8 +108,8 @@ class Staging:
         """
         if names:
             self._hold_for_task(names)
-        ends_s = asyncio.get_running_loop().time() + self._wait_s
         missing = await self.try_fetch(names, note)
+        ends_s = asyncio.get_running_loop().time() + self._wait_s
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
             message = ", ".join(some) + (f" and {more} more" if more > 0 else "")

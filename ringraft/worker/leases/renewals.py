@@ -18,6 +18,8 @@ from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Reports
 logger = logging.getLogger(__name__)
 
 RENEW_TIMEOUT_MIN_S: Final = 1.0
+RETRY_S: Final = 1.0
+"""The pause after a renewal without an answer. After a whole interval the lease would have expired."""
 
 
 async def renew_leases(
@@ -27,12 +29,16 @@ async def renew_leases(
 
     While renewals fail the attempts continue for up to ``orphan_s``, because their results may still count.
     """
+    pause_s = every_s
     while True:
-        await asyncio.sleep(every_s)
+        await asyncio.sleep(pause_s)
+        pause_s = every_s
         try:
             if attempts:
                 await _renew(list(attempts.values()), node, reports, max(RENEW_TIMEOUT_MIN_S, every_s))
         except ClientError as error:
+            if not isinstance(error, ApiError):
+                pause_s = min(every_s, RETRY_S)
             silent_s = node.clock.monotonic_s() - node.last_contact_s
             message = "cannot renew leases action=renew_failed running=%d silent_s=%.1f error=%s"
             logger.warning(message, len(attempts), silent_s, error)
