@@ -115,7 +115,7 @@ async def installer(call: Call) -> Reply:
 
 async def manifest(call: Call) -> Release:
     """Describe the release and the way to the cluster. Machines poll this, so a failure to pack is no error."""
-    node_id = _admit(call)
+    node_id = await _admit(call)
     release, fault = None, None
     try:
         release = await call.request.app[PACKER].get("package", archives.describe, call.left_s())
@@ -138,7 +138,7 @@ async def manifest(call: Call) -> Release:
 
 async def archive(call: Call) -> web.StreamResponse:
     """Send one of the archives that the manifest names."""
-    _admit(call)
+    await _admit(call)
     packer, name = call.request.app[PACKER], call.params["name"]
     release = await packer.get("package", archives.describe, call.left_s())
     if name == release.package_name:
@@ -178,14 +178,14 @@ async def _send(call: Call, file: BinaryIO) -> web.StreamResponse:
     return response
 
 
-def _admit(call: Call) -> str | None:
+async def _admit(call: Call) -> str | None:
     """Accept a join token or any valid credential, and return a worker token's node id. Raises Problem."""
     service, header = call.service, call.request.headers.get("Authorization")
     if not service.has_log:
         raise Problem("conflict", f"{service.node_id} is not a voter; send the request directly to a voter")
     text = (header or "").removeprefix("Bearer ")
     if not text.startswith(PREFIX):
-        principal = service.credentials.principal(header)
+        principal = await service.identify(header)
         if principal is None or not principal.may((Role.READER,)):
             raise Problem("unauthenticated", "send a join token, or another credential, as Authorization: Bearer …")
         return principal.node_id
@@ -193,6 +193,7 @@ def _admit(call: Call) -> str | None:
         token = JoinToken.parse(text)
     except JoinTokenError as error:
         raise Problem("forbidden", f"the join token {error}", members={"reason": "wrong"}) from None
+    await service.learn_token(id_of(token.credential))
     tables, wall_ms = call.node.replica.machine.tables, service.wall_ms()
     if (refused := join_refusal(tables, id_of(token.credential), digest_of(token.credential), wall_ms)) is None:
         return None

@@ -11,7 +11,7 @@ from typing import Any
 
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.fair_queue import FairQueue
-from ringraft.api.server.introspect import Introspector
+from ringraft.api.server.introspect import LOOKUPS_MAX, REQUEST_S, Introspector
 from ringraft.api.server.leader_wait import LeaderWait
 from ringraft.api.server.partition import reached_voters, voter_ids
 from ringraft.api.server.quota import Quotas
@@ -21,7 +21,8 @@ from ringraft.api.server.verbs import Submission
 from ringraft.auth.node_signature import NodeSigner, ReplayGuard
 from ringraft.auth.principals import ADMIN, Credentials, HostRule, Principal, host_names
 from ringraft.auth.problems import LeaderHint, Problem
-from ringraft.consensus.base import SnapshotInfo, Status
+from ringraft.client.tokens import id_of
+from ringraft.consensus.base import ProposalError, SnapshotInfo, Status
 from ringraft.problems.listing import ProblemList
 from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
@@ -44,6 +45,7 @@ class Service:
         others = {one: ADMIN for one in settings.auth.keys()[1:] if one is not None}
         self.credentials = credentials or Credentials(secret, others, logged=self, is_open=is_open)
         self.introspector = Introspector(node)
+        self._token_lookups = 0
         self.signer = NodeSigner.without_secret() if has_token_only else NodeSigner(*settings.auth.keys())
         self.replay_guard = ReplayGuard()
         self.acknowledged = AcknowledgedIndex(node)
@@ -118,7 +120,30 @@ class Service:
         principal = self.credentials.principal(authorization)
         if principal is None and authorization is not None and not self.has_log:
             return await self.introspector.principal(authorization)
+        if principal is None and authorization is not None:
+            await self.learn_token(id_of(authorization.partition(" ")[2].strip()))
+            return self.credentials.principal(authorization)
         return principal
+
+    async def learn_token(self, token_id: str) -> None:
+        """Catch up with the leader if this replica lacks a token, because a client takes 401 as final.
+
+        Raises Problem if it cannot.
+        """
+        if not token_id or self.token(token_id) is not None:
+            return
+        if self._token_lookups >= LOOKUPS_MAX:
+            raise Problem("rate_limited", f"{LOOKUPS_MAX} credential lookups are already in progress; retry later")
+        self._token_lookups += 1
+        try:
+            await self.node.replica.read_barrier(deadline_s=REQUEST_S)
+        except ProposalError:
+            if self.token(token_id) is None:
+                raise Problem(
+                    "no_leader", f"{self.node_id} has not caught up, and may not know this token yet"
+                ) from None
+        finally:
+            self._token_lookups -= 1
 
     @property
     def has_log(self) -> bool:

@@ -41,6 +41,18 @@ async def test_a_token_grants_its_role_on_every_node_until_it_is_revoked(cluster
             assert (await admin.post("/admin/tokens/revoke", {"token_id": token_id}))[0] == 404
 
 
+async def test_a_voter_that_lags_does_not_refuse_a_new_token_for_good(cluster: FakeCluster) -> None:
+    cluster.lagging.add("n2")
+    async with ApiClient(cluster.nodes["n1"]) as admin:
+        _, token = await create_token(admin, "reader")
+    async with ApiClient(cluster.nodes["n2"], token) as api, ApiClient(cluster.nodes["n2"], make_token("ab")) as wrong:
+        for route in ("/whoami", "/release"):
+            status, body, _ = await api.get(route)
+            assert (status, body["code"], body["retryable"]) == (503, "no_leader", True)
+        cluster.catch_up("n2")
+        assert [(await one.get("/whoami"))[0] for one in (api, wrong)] == [200, 401]
+
+
 @pytest.mark.parametrize("role", ["admin", "submitter", "worker", "reader", "peer"])
 async def test_every_route_with_every_kind_of_token(role: str) -> None:
     async with one_node() as node, ApiClient(node) as admin:
