@@ -301,11 +301,21 @@ def session_members(*pids: int) -> set[psutil.Process]:
 
     The process group is not enough: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
     """
-    found: set[psutil.Process] = set()
+    sessions: dict[int, int] = {}
     for other in psutil.pids():
-        with contextlib.suppress(OSError, psutil.Error):
-            if os.getsid(other) in pids and (member := psutil.Process(other)) not in found:
-                found |= {member, *member.children(recursive=True)}
+        with contextlib.suppress(OSError):
+            sessions[other] = os.getsid(other)
+    members = [other for other, session in sessions.items() if session in pids]
+    children: dict[int, list[int]] = {}
+    # One pass over all processes. ``Process.children`` would make one for each member.
+    for other in sessions.keys() - members if members else ():
+        with contextlib.suppress(psutil.Error):
+            children.setdefault(psutil.Process(other).ppid(), []).append(other)
+    found: set[psutil.Process] = set()
+    for member in members:
+        members += children.pop(member, ())
+        with contextlib.suppress(psutil.Error):
+            found.add(psutil.Process(member))
     return found
 
 

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import subprocess
 import sys
 
 import psutil
@@ -10,6 +11,7 @@ import pytest
 
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.plan import Command
+from ringraft.worker.process.launcher import session_members
 from ringraft.worker.process.run_files import PROCESS_FILE, end_leftover
 from tests.waiting import until
 from tests.worker.kit import Config, alive
@@ -129,3 +131,18 @@ async def test_the_next_worker_kills_what_a_command_has_left(start, tmp_path, mo
     (tmp_path / PROCESS_FILE).write_text(json.dumps(recorded))
     end_leftover(tmp_path)
     await until(lambda: not alive(orphan))
+
+
+def test_the_members_of_a_session_are_found_in_one_pass_over_the_processes(monkeypatch):
+    script = "for _ in $(seq 30); do sleep 600 & done; setsid sleep 600 & echo $!; wait"
+    with subprocess.Popen(["bash", "-c", script], stdout=subprocess.PIPE, start_new_session=True) as shell:
+        apart, passes = int(shell.stdout.readline()), []
+        try:
+            pids = psutil.pids
+            monkeypatch.setattr(psutil, "pids", lambda: passes.append(1) or pids())
+            monkeypatch.setattr(psutil.Process, "children", lambda *_, **__: pytest.fail("it reads all of /proc"))
+            found = {one.pid for one in session_members(shell.pid)}
+        finally:
+            os.kill(apart, signal.SIGKILL)
+            os.killpg(shell.pid, signal.SIGKILL)
+    assert (len(found), len(passes)) == (32, 1) and apart in found
