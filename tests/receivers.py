@@ -19,6 +19,7 @@ class Receiver(socketserver.ThreadingTCPServer):
         self.messages = []
         self.requests = 0
         self.status = 200
+        self.bytes_max = 1 << 30
         self.answers = threading.Event()
         """While it is clear, requests hang."""
         self.answers.set()
@@ -40,7 +41,7 @@ class _Hook(BaseHTTPRequestHandler):
         if not self.server.answers.is_set():
             self.server.answers.wait()
             return
-        status = self.server.status
+        status = 413 if int(self.headers["Content-Length"]) > self.server.bytes_max else self.server.status
         if status == 200:
             self.server.messages.append(body)
         self.send_response(status)

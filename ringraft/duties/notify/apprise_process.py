@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 import re
 import smtplib
@@ -15,7 +16,7 @@ import socket
 import ssl
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 READ_S: Final = 20.0
@@ -28,6 +29,10 @@ IGNORED_OPTIONS: Final = ("format", "emojis", "overflow", "optional", "retry")
 """These would let text become markup, split a message, hide a failure or repeat a request."""
 MARKDOWN_PLUGINS: Final = frozenset({"discord", "fluxer", "guilded", "mattermost", "ryver", "stoat", "zulip"})
 """These services render what Apprise sends as plain text, so users' text goes into a code block."""
+REQUEST_BYTES_MAX: Final = {"ntfy": 3600}
+"""The text's size as JSON, for services that take less than Apprise assumes. An ntfy server takes 4,096 bytes."""
+NOT_OF_MESSAGE: Final = frozenset({401, 403, 404, 408, 429})
+"""The 4xx statuses that another message would get too."""
 BREAK: Final = "\u200b"
 """A space without width. It stops a chat service from recognising a mention, a link or the end of a code block."""
 _ACTIVE: Final = re.compile(r"(?<!\w)@(?=\S)|@(?=everyone|here|channel|all|room)|<(?=[!@#]|at |users/)|\](?=\()|`(?=`)")
@@ -58,6 +63,8 @@ class Failures(logging.Filter):
     def __init__(self) -> None:
         super().__init__()
         self.reason = "the service did not accept the message"
+        self.is_of_message = False
+        """Whether the service has refused this message, and may accept another."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         chain: list[BaseException] = []
@@ -67,8 +74,10 @@ class Failures(logging.Filter):
             error = error.__cause__ or error.__context__
         if cause := next((text for kind, text in CAUSES if any(isinstance(one, kind) for one in chain)), None):
             self.reason = cause
+            self.is_of_message = any(isinstance(one, smtplib.SMTPDataError) and one.smtp_code >= 500 for one in chain)
         elif status := re.search(r"(?:error|status|code)[=: ]+([3-5]\d\d)\b", record.getMessage()):
             self.reason = f"the server answered with HTTP status {status[1]}"
+            self.is_of_message = status[1][0] == "4" and int(status[1]) not in NOT_OF_MESSAGE
         return False
 
 
@@ -132,7 +141,19 @@ def compose(service: Any, parts: Sequence[Sequence[str]]) -> tuple[str, str]:
         return "\n\n".join(blocks)
 
     room = service.body_maxlen - len(title) - len(body(0)) - 2
-    return title, body(room // len(parts) - len(block))[: service.body_maxlen]
+    chars, bytes_max = room // len(parts) - len(block), REQUEST_BYTES_MAX.get(_module_of(type(service)), math.inf)
+    while chars > 0 and len(json.dumps(title + body(chars))) > bytes_max:
+        chars = chars * 9 // 10
+    return title, body(chars)[: service.body_maxlen]
+
+
+def _shorter_and_shorter(service: Any, parts: Sequence[Sequence[str]]) -> Iterator[tuple[str, str]]:
+    """The message, then its titles and links alone, and then a few words that no service can object to."""
+    title, body = compose(service, parts)
+    yield title, body
+    lines = (f"{as_title(own_title)}\n{link}" for own_title, _, link in parts)
+    yield title, "\n\n".join((*lines, "The service refused the message with the details."))
+    yield "ringraft", f"The service refused a message with {len(parts)} notices. See ringraft status."
 
 
 def _cut(text: str, chars_max: int) -> str:
@@ -151,8 +172,12 @@ def answer(request: dict[str, Any]) -> dict[str, str]:
     try:
         service = service_of(request["url"])
         if request["parts"]:
-            title, body = compose(service, request["parts"])
-            if not apprise.Apprise(service).notify(body, title, request["kind"], apprise.NotifyFormat.TEXT):
+            for title, body in _shorter_and_shorter(service, request["parts"]):
+                if apprise.Apprise(service).notify(body, title, request["kind"], apprise.NotifyFormat.TEXT):
+                    break
+                if not (failures.is_of_message or request.get("is_stuck")):
+                    return {"error": failures.reason}
+            else:
                 return {"error": failures.reason}
     except Refused as refusal:
         return {"error": f"the URL {refusal}"}

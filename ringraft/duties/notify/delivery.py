@@ -36,6 +36,8 @@ GAP_S: Final = 60.0
 """After ``BURST`` messages within ``BURST_S``, a receiver gets one in this time."""
 RETRY_FIRST_S: Final = 2.0
 RETRY_MAX_S: Final = 900.0
+STUCK_MS: Final = 120_000
+"""After failing this long, a message is also tried in shorter forms, so that it cannot hold back all later ones."""
 LATE_MS: Final = 300_000
 """A notice that is older than this states its time."""
 UNREADABLE: Final = "its URL was encrypted with another cluster secret: remove it, and add it again"
@@ -136,7 +138,9 @@ class Delivery(Duty):
         name = receiver.receiver_id
         if not self.leads():
             return False
-        if error := await send_to(receiver, self._seal, parts, kind):
+        since_ms = receiver.failing_wall_ms
+        is_stuck = since_ms is not None and self._clock.wall_ms() - since_ms > STUCK_MS
+        if error := await send_to(receiver, self._seal, parts, kind, is_stuck=is_stuck):
             if error != receiver.error:
                 log.warning("a notification failed action=notify_failed receiver=%s reason=%r", name, error)
                 await self._commit(RecordDelivery(name, receiver.born, error=error))
@@ -174,14 +178,20 @@ class Delivery(Duty):
 
 
 async def send_to(
-    receiver: ReceiverRecord, seal: Seal, parts: Sequence[sending.Part], kind: str, limit_s: float = sending.SEND_S
+    receiver: ReceiverRecord,
+    seal: Seal,
+    parts: Sequence[sending.Part],
+    kind: str,
+    limit_s: float = sending.SEND_S,
+    *,
+    is_stuck: bool = False,
 ) -> str:
     """Send one message. Returns why that failed, or an empty text."""
     address = seal.open(receiver.sealed)
     if address is None:
         return UNREADABLE
     try:
-        await sending.send(address.url, parts, kind, limit_s)
+        await sending.send(address.url, parts, kind, limit_s, is_stuck=is_stuck)
     except sending.NotSent as failure:
         return str(failure)
     return ""

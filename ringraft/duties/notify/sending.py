@@ -28,10 +28,15 @@ async def check(url: str, limit_s: float) -> str:
     return await _run({"url": url, "parts": []}, limit_s)
 
 
-async def send(url: str, parts: Sequence[Part], kind: str = "info", limit_s: float = SEND_S) -> None:
-    """Send one message. ``kind`` is ``info``, ``success`` or ``failure``. Raises NotSent."""
+async def send(
+    url: str, parts: Sequence[Part], kind: str = "info", limit_s: float = SEND_S, *, is_stuck: bool = False
+) -> None:
+    """Send one message. ``kind`` is ``info``, ``success`` or ``failure``. Raises NotSent.
+
+    A message that the service refuses is sent in shorter forms. With ``is_stuck`` that is so after any failure.
+    """
     try:
-        await _run({"url": url, "parts": parts, "kind": kind}, limit_s)
+        await _run({"url": url, "parts": parts, "kind": kind, "is_stuck": is_stuck}, limit_s)
     except TimeoutError:
         raise NotSent("the server did not answer in time") from None
 

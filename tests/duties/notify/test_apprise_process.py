@@ -61,6 +61,35 @@ def test_a_long_message_keeps_its_links_and_the_ends_of_its_errors(built):
     assert len(text) <= 2000 and text.count(LINK) == 8 and all(f"cause {number}" in text for number in range(8))
 
 
+@pytest.mark.parametrize("filler", ["CUDA out of memory. ", "Speicher überfüllt … "])
+def test_eight_long_errors_fit_a_default_ntfy_server(filler):
+    with webhook() as hook:
+        hook.bytes_max = 4096
+        parts = [(f"Group {number} failed", f"{filler * 35} cause {number}", LINK) for number in range(8)]
+        assert "error" not in send(f"ntfy://{hook.address}/topic", *parts)
+    [text] = [one["message"] for one in hook.messages]
+    assert hook.requests == 1 and text.count(LINK) == 8 and all(f"cause {number}" in text for number in range(8))
+
+
+@pytest.mark.parametrize(("bytes_max", "kept"), [(1500, "Group 7 failed"), (300, "refused a message with 8 notices")])
+def test_a_message_that_is_refused_goes_out_in_a_shorter_form(bytes_max, kept):
+    with webhook() as hook:
+        hook.bytes_max = bytes_max
+        parts = [(f"Group {number} failed", "x" * 700, LINK) for number in range(8)]
+        assert "error" not in send(f"json://{hook.address}", *parts)
+    [one] = hook.messages
+    assert kept in one["message"]
+
+
+@pytest.mark.parametrize(("status", "is_stuck", "requests"), [(429, False, 1), (500, False, 1), (500, True, 3)])
+def test_a_failing_server_gets_the_shorter_forms_only_after_a_while(status, is_stuck, requests):
+    with webhook() as hook:
+        hook.status = status
+        asked = {"url": f"json://{hook.address}", "parts": [("a", "b", LINK)], "kind": "info", "is_stuck": is_stuck}
+        assert str(status) in answer(asked)["error"]
+    assert hook.requests == requests
+
+
 def test_mail_is_plain_text_and_gets_no_header_from_a_user():
     with mailbox() as box:
         assert "error" not in send(box.url, ("Group a\r\nBcc: eve failed", HOSTILE, LINK))
