@@ -139,6 +139,23 @@ def test_nothing_dangerous_is_called() -> None:
     assert wrong == []
 
 
+def test_nothing_ages_by_the_systems_own_clock() -> None:
+    """``base.clock`` ignores its brief jumps. These files compare it with the times of new files, or only show it."""
+    allowed = (
+        "cli/", "games/", "api/cluster/health.py", "worker/attempt/driver.py", "worker/files/checkpoints.py",
+        "worker/files/shared_inputs.py", "worker/files/staging.py", "worker/reporting/tensorboard.py",
+    )  # fmt: skip
+    wrong = [
+        f"{path}:{call.lineno}"
+        for path, tree in TREES.items()
+        for call in calls(tree)
+        if dotted(call.func) in ("time.time", "time.time_ns")
+        and str(path).startswith("ringraft/")
+        and not str(path).removeprefix("ringraft/").startswith(allowed)
+    ]
+    assert wrong == []
+
+
 def test_no_http_client_follows_proxy_variables() -> None:
     wrong = [
         f"{path}:{call.lineno}"

@@ -19,12 +19,12 @@ import hashlib
 import hmac
 import json
 import secrets
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
+from ringraft.base.clock import wall_s
 
 SIGNATURE_HEADER = "X-Ringraft-Hop"
 HEADER_CHARS_MAX = 2048
@@ -56,8 +56,8 @@ class NodeSignature:
 class ReplayGuard:
     """Remembers the nonces of accepted requests until a replay would be too old anyway."""
 
-    def __init__(self, wall_s: Callable[[], float] = time.time) -> None:
-        self._wall_s = wall_s
+    def __init__(self, now_s: Callable[[], float] = wall_s) -> None:
+        self._wall_s = now_s
         self._seen: dict[str, float] = {}
         """The expiry time of each nonce, oldest first."""
 
@@ -125,7 +125,7 @@ class NodeSigner:
             "node": principal.node_id,
             "id": request_id,
             "body": hashlib.sha256(body).hexdigest(),
-            "at": time.time(),
+            "at": wall_s(),
             "nonce": secrets.token_hex(NONCE_BYTES),
         }
         text = base64.urlsafe_b64encode(json.dumps(claims, separators=(",", ":")).encode()).decode()

@@ -1,9 +1,14 @@
-"""An injectable clock, so that tests can control time."""
+"""An injectable clock, so that tests can control time, and a wall clock that ignores brief jumps."""
 
 from __future__ import annotations
 
 import time
-from typing import Protocol
+from collections.abc import Callable
+from typing import Final, Protocol
+
+STEP_S: Final = 2.0
+"""A smaller change of the system's clock is followed at once."""
+STEP_LASTS_S: Final = 300.0
 
 
 class Clock(Protocol):
@@ -18,8 +23,49 @@ class Clock(Protocol):
         ...
 
     def wall_ms(self) -> int:
-        """Return Unix time in milliseconds. This clock can jump, so no lease depends on it."""
+        """Return Unix time in milliseconds. This clock can be set, so no lease depends on it."""
         ...
+
+
+class SteadyTime:
+    """The system's wall clock, without the steps that are undone within ``STEP_LASTS_S``.
+
+    A clock that is a day ahead for a moment would expire tokens and files, charge a day's rent and move schedules.
+    """
+
+    def __init__(self, system_s: Callable[[], float], uptime_s: Callable[[], float]) -> None:
+        self._system_s = system_s
+        self._uptime_s = uptime_s
+        self._offset_s = system_s() - uptime_s()
+        self._step: tuple[float, float] | None = None
+        """The offset that is being ignored, and the uptime since which it is."""
+
+    def now_s(self) -> float:
+        system_s, uptime_s = self._system_s(), self._uptime_s()
+        offset_s, step = system_s - uptime_s, self._step
+        if abs(offset_s - self._offset_s) > STEP_S:
+            if step is None or abs(offset_s - step[0]) > STEP_S:
+                step = self._step = offset_s, uptime_s
+            if uptime_s - step[1] < STEP_LASTS_S:
+                return uptime_s + self._offset_s
+        self._offset_s, self._step = offset_s, None
+        return system_s
+
+    def ignored_s(self) -> float:
+        """How far the system's clock is ahead of this one."""
+        self.now_s()
+        step = self._step
+        return 0.0 if step is None else step[0] - self._offset_s
+
+
+def _uptime_s() -> float:
+    """Unlike ``time.monotonic`` on Linux, it goes on while the machine is suspended, so waking up is no step."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+STEADY: Final = SteadyTime(time.time, _uptime_s)
+wall_s: Final = STEADY.now_s
+"""Unix time, for whatever ages or expires."""
 
 
 class SystemClock:
@@ -32,7 +78,7 @@ class SystemClock:
         return time.monotonic_ns() // 1_000_000
 
     def wall_ms(self) -> int:
-        return time.time_ns() // 1_000_000
+        return int(wall_s() * 1000)
 
 
 class ManualClock:

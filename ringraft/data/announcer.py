@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
+from ringraft.base.clock import wall_s
 from ringraft.client import ClientError
 from ringraft.data.download import Peer
 from ringraft.data.files import NEWEST_MAX, Files
@@ -113,7 +113,7 @@ class Announcer:
             log.error("cannot list the content store action=files_unlisted fault=%s", fault)
             return False
         faults, self._has_backlog = self._faults[:FAULTS_ANNOUNCED_MAX], False
-        now_s = time.time()
+        now_s = wall_s()
         body = {
             "node_id": self._node_id,
             "catalog": self._catalog,
@@ -157,7 +157,7 @@ class Announcer:
         store, hidden = self._files.store, self._files.unsent()
         for sha256 in store.checkpoint_files():
             with contextlib.suppress(FileNotFoundError):
-                if time.time() - store.path(sha256).stat().st_mtime < IDLE_S:
+                if wall_s() - store.path(sha256).stat().st_mtime < IDLE_S:
                     hidden.add(sha256)
         return hidden
 

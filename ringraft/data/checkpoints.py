@@ -22,6 +22,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Final, NamedTuple, Protocol
 
+from ringraft.base.clock import wall_s
 from ringraft.client import ApiError, ClientError
 from ringraft.data.files import Files
 from ringraft.data.store import CHECKPOINT_MAGIC, NoSuchFile
@@ -173,7 +174,7 @@ class CheckpointSweeper:
         return found
 
     def _list(self) -> dict[str, Origin]:
-        self._files.store.sweep(time.time())
+        self._files.store.sweep(wall_s())
         origins = {}
         for sha256 in self._files.store.checkpoint_files():
             try:

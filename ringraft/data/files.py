@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
 from ringraft.data.store import DISK_FULL, NoRoom, Store, Stored, StoreError
 
@@ -153,7 +153,7 @@ class Files:
 
     async def expire(self, sha256: str) -> bool:
         """Delete an unreferenced file. Returns False, and keeps it, if it was stored or used recently."""
-        is_gone = await self.on_disk(self.store.expire, sha256, time.time())
+        is_gone = await self.on_disk(self.store.expire, sha256, wall_s())
         if is_gone:
             self.forget([sha256])
         return is_gone

@@ -7,11 +7,11 @@ entry is one integer, so that Python's garbage collector has nothing to visit.
 from __future__ import annotations
 
 import heapq
-import time
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ringraft.base.clock import wall_s
 from ringraft.data.files import Files
 from ringraft.data.store import IDLE_S, Stored
 
@@ -47,7 +47,7 @@ class Inventory:
 
     async def scan(self) -> None:
         """Bring ``folders`` up to date. Raises OSError."""
-        since_s, now_s = await self._files.on_disk(self._since_s), time.time()
+        since_s, now_s = await self._files.on_disk(self._since_s), wall_s()
         found = await self._files.on_disk(self._files.store.folders)
         for name, changed_s in found.items():
             if self._changed_s.get(name) != changed_s:

@@ -12,13 +12,13 @@ import os
 import secrets
 import shutil
 import sqlite3
-import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.clock import wall_s
 from ringraft.data.output import (
     HEAD_BYTES,
     METRICS_BYTES_MAX,
@@ -231,7 +231,7 @@ class OutputStore:
         oldest = "SELECT id FROM streams WHERE updated_s < ? ORDER BY updated_s LIMIT ?"
         delete, count = f"DELETE FROM streams WHERE id IN ({oldest})", 0
         with self._db as db:
-            count += db.execute(delete, (time.time() - self._retention_s, EVICTED_AT_ONCE)).rowcount
+            count += db.execute(delete, (wall_s() - self._retention_s, EVICTED_AT_ONCE)).rowcount
             # This store rarely causes a full disk, so it may always keep 16 MiB of the newest output.
             while self._used_bytes() > max(allowed, min(self._bytes_max, 16 << 20)):
                 if not db.execute(delete, (float("inf"), 1)).rowcount:

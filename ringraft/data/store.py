@@ -15,12 +15,12 @@ import re
 import secrets
 import stat
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
+from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
 
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
@@ -182,8 +182,8 @@ class Store:
             with self._lending:
                 if (found := path.stat()).st_nlink > 1 and stat.S_IMODE(found.st_mode) == LENT_MODE:
                     return True  # See ``lend``: the modification time shows whether a program has written to it.
-                os.utime(path)
-            if time.time() - path.parent.stat().st_mtime > IDLE_S:
+                os.utime(path, (wall_s(),) * 2)
+            if wall_s() - path.parent.stat().st_mtime > IDLE_S:
                 os.utime(path.parent)  # The inventory rereads only directories that changed.
         except FileNotFoundError:
             return False
@@ -264,7 +264,7 @@ class Store:
 
     def put(self, chunks: Iterable[bytes], size_bytes: int, label: str, name: FileName | None = None) -> Stored:
         """Store a new file of about ``size_bytes``. ``label`` names it in error messages. Raises StoreError."""
-        self.sweep(time.time())
+        self.sweep(wall_s())
         self.check_room(size_bytes, label)
         digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
         try:
@@ -292,7 +292,7 @@ class Store:
             arrived = min(path.lstat().st_size, size_bytes)
         self.check_room(size_bytes, sha256, arrived=arrived)
         if not path.exists() and self._partials() >= PARTIALS_MAX:
-            self.sweep(time.time())
+            self.sweep(wall_s())
             if self._partials() >= PARTIALS_MAX:
                 raise NoRoom(f"{PARTIALS_MAX} uploads are incomplete, which is the limit; finish some of them first")
         return Partial(self, path, sha256, size_bytes)

@@ -1,18 +1,20 @@
 """Fires the schedules that are due.
 
 Each firing names the due time that it is for, so the state machine accepts only one even if two leaders propose it.
-This module keeps no state. Cron is evaluated here and not in the state machine, because replicas can have different
+Cron is evaluated here and not in the state machine, because replicas can have different
 time zone tables.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
 from typing import Final
 
 from ringraft.duties.cron import InvalidSchedule, next_after
-from ringraft.duties.duty import Duty
-from ringraft.state.commands import FireSchedule
+from ringraft.duties.duty import Duty, DutyContext
+from ringraft.state.commands import FireSchedule, MoveSchedule
 from ringraft.state.model import Done
 from ringraft.state.records import ScheduleRecord
 from ringraft.state.schedules.decide import GRACE_MS
@@ -23,16 +25,27 @@ POLL_S: Final = 1.0
 """Polling interval. A schedule fires at most this late."""
 FIRES_MAX: Final = 64
 """Maximum firings per round. Each is its own log entry."""
+SKEW_MS: Final = 120_000
+"""A new leader's clock may be this far behind the old one's without a schedule firing again."""
+MOVES_SINCE: Final = 8
 
 
 class Scheduler(Duty):
     """Fires due schedules."""
 
+    def __init__(self, context: DutyContext) -> None:
+        super().__init__(context)
+        self._checked_ms: int | None = None
+        """The wall time of the last round as the leader."""
+
     async def run(self) -> None:
         """Fire the schedules that are due now, up to ``FIRES_MAX``."""
         if not self.leads():
+            self._checked_ms = None
             return
         now_ms = self._clock.wall_ms()
+        may_be_set_back = self._checked_ms is None or now_ms < self._checked_ms
+        self._checked_ms = None if may_be_set_back and not await self._move_back(now_ms) else now_ms
         records = self._tables.schedules.values()
         due = sorted(
             (one.due_wall_ms, one.schedule_id, one)
@@ -41,6 +54,23 @@ class Scheduler(Duty):
         )
         for _, _, record in due[:FIRES_MAX]:
             await self._fire(record, now_ms)
+
+    async def _move_back(self, now_ms: int) -> bool:
+        """Correct the due times that a clock which was ahead has set. Returns whether none is left."""
+        if self._tables.version < MOVES_SINCE:
+            return False
+        is_done = True
+        for one in list(self._tables.schedules.values()):
+            if one.due_wall_ms is None or one.due_wall_ms <= now_ms + SKEW_MS:
+                continue
+            await asyncio.sleep(0)
+            with contextlib.suppress(InvalidSchedule):
+                latest_ms, next_ms = next_after(one.order, now_ms + SKEW_MS), next_after(one.order, now_ms)
+                if latest_ms is not None and next_ms is not None and latest_ms < one.due_wall_ms:
+                    log.warning("a schedule waited for a wrong time action=schedule_moved schedule=%s", one.schedule_id)
+                    op = MoveSchedule(one.schedule_id, one.born, one.due_wall_ms, next_ms)
+                    is_done &= await self._try(op) is not None
+        return is_done
 
     async def _fire(self, record: ScheduleRecord, now_ms: int) -> None:
         due_ms = record.due_wall_ms

@@ -16,6 +16,8 @@ WARNING_S: Final = 7 * 86_400
 """A disk that will be full within this time is a problem."""
 URGENT_S: Final = 86_400
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
+FORECAST_LASTS_S: Final = 3600.0
+"""A run's first minutes say little about its week, so receivers are told of a distant forecast only if it stays."""
 WORKER_DISK_S: Final = 60.0
 """A worker gets this long to make room in its cache."""
 FILES_WARNED: Final = 0.75
@@ -47,7 +49,7 @@ def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     elif left_s < WARNING_S:
         severity, keys = (ERROR, FORECAST_KEYS) if left_s < URGENT_S else (WARNING, FORECAST_KEYS[:1])
         cause = f"the disk of {name} will be full in {_about(left_s)} at the present growth of its files"
-        notice = Notice("disk", "A disk is filling up", keys)
+        notice = Notice("disk", "A disk is filling up", keys, 0.0 if left_s < URGENT_S else FORECAST_LASTS_S)
         yield Problem("disk_filling", name, severity, cause, FREE_SPACE, PAGE, notice=notice)
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
+from ringraft.base.clock import STEP_LASTS_S
 from ringraft.base.topics import page_of
 from ringraft.membership.base import MemberState, health_faults
 from ringraft.membership.machines import Machine
@@ -20,6 +22,16 @@ UNHEALTHY_S: Final = 60.0
 """A worker gets this long to become healthy again, for example by making room in its cache."""
 VOTER_CHECKS: Final = {"archive": ERROR, "links": ERROR, "loops": ERROR, "disk": WARNING, "gpus": WARNING}
 """The checks of a voter's ``/health`` that no other kind of problem covers."""
+
+
+def once_per_pool(tables: Tables, problems: Iterable[Problem], settings: NotifySettings) -> Iterator[Problem]:
+    """A pool replaces its bad machines. So their faults are told only if they last, and once for all its machines."""
+    for one in problems:
+        if one.notice is not None and (machine := tables.machines.get(one.subject.lower())) is not None:
+            notice = one.notice._replace(keys=(f"{one.kind}:pool:{machine.pool}",), after_s=settings.stuck_s)
+            yield replace(one, notice=notice)
+        else:
+            yield one
 
 
 def voters_down(
@@ -47,6 +59,14 @@ def failed_check(node_id: str, name: str, detail: str) -> Iterator[Problem]:
     if name in VOTER_CHECKS:
         fix = HEALTH_FIXES.get(name, HEALTH_FIXES["log"])
         yield Problem("voter_unhealthy", node_id, VOTER_CHECKS[name], f"{node_id}, {name}: {detail}", fix, "cluster")
+
+
+def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
+    """The leader's system clock is ``ahead_s`` from the time that the leader goes on using."""
+    if ahead_s:
+        cause = f"the clock of {node_id} has jumped {abs(ahead_s):,.0f} s {'ahead' if ahead_s > 0 else 'back'}"
+        fix = f"if that is wrong, correct it: ringraft follows it after {STEP_LASTS_S / 60:g} minutes"
+        yield Problem("clock_jumped", node_id, WARNING, cause, fix, "cluster")
 
 
 def workers_down(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Callable
 
 import ringraft
 from ringraft.archive.store import Archive
+from ringraft.base.clock import SystemClock
 from ringraft.base.cluster_id import full_id
 from ringraft.rescue.backup import FORMAT_VERSION, Head, Writer
 from ringraft.state.commands import founding_id
@@ -37,7 +38,7 @@ async def backup_frames(
             index=machine.index,
             log_ms=machine.log_ms,
             wall_ms=machine.wall_ms,
-            made_wall_ms=time.time_ns() // 1_000_000,
+            made_wall_ms=SystemClock().wall_ms(),
             generation=machine.epoch.generation,
             term=machine.epoch.number,
             digest=machine.digest(),

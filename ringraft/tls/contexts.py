@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.clock import wall_s
 from ringraft.tls.names import peer_identity, server_name
 
 log = logging.getLogger(__name__)
@@ -78,7 +79,7 @@ class Contexts:
     @property
     def days_left(self) -> float:
         """Days until this node's certificate expires."""
-        return (self.ends_s - time.time()) / DAY_S
+        return (self.ends_s - wall_s()) / DAY_S
 
     def _warn(self) -> None:
         now_s = time.monotonic()

@@ -10,13 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from ringraft.base.clock import Clock, SystemClock
+from ringraft.base.clock import Clock, SystemClock, wall_s
 from ringraft.client import ClientError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
@@ -375,7 +374,7 @@ class Worker:
     async def _tidy_loop(self) -> None:
         while True:
             # Not in the disk thread, where a scan of a million files would block lease renewals.
-            removed = await asyncio.to_thread(tidy, self._services.output_dir, time.time())
+            removed = await asyncio.to_thread(tidy, self._services.output_dir, wall_s())
             if removed:
                 logger.info(
                     "removed output files that are also stored as artifacts action=output_tidied files=%d", removed

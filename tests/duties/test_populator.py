@@ -309,3 +309,14 @@ async def test_the_scheduler_fires_once_and_skips_times_before_the_catch_up_wind
     record = queue.machine.tables.schedules["s"]
     assert (record.missed, record.fired) == (1, 1 + 3), "one miss skips the hour, then the catch-up window fires"
     assert record.due_wall_ms == WALL_MS + 3_660_000 + 60_000
+
+
+@pytest.mark.parametrize("when", [{"every_ms": 60_000}, {"cron": "* * * * *"}])
+@pytest.mark.parametrize(("ahead_ms", "is_moved"), [(DAY_MS, True), (30_000, False)])
+async def test_a_due_time_from_a_clock_that_was_ahead_is_brought_forward(when, ahead_ms, is_moved):
+    queue = Queue(limits=LONG)
+    log, order = Log(queue), ScheduleOrder(new_item(), **when)
+    wrong_ms = next_after(order, WALL_MS + ahead_ms)
+    queue.done(ops.CreateSchedule(order, wrong_ms, "s"))
+    await Scheduler(DutyContext(log, log, SimpleNamespace(wall_ms=lambda: WALL_MS), lambda: True)).run()
+    assert queue.machine.tables.schedules["s"].due_wall_ms == (next_after(order, WALL_MS) if is_moved else wrong_ms)

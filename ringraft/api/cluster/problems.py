@@ -16,6 +16,7 @@ from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth import problems as errors
 from ringraft.auth.principals import Role
+from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
@@ -45,8 +46,9 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     found = [Machine(one, None, 0) for _, one in sorted(service.node.membership.members().items())]
     unlinked = {one.node_id for one in service.status().voters if not one.connected} - {service.node_id}
     yield from nodes.voters_down(tables, found, unlinked, service.node.settings.notify)
-    yield from nodes.unhealthy_workers(found)
-    yield from nodes.workers_out_of_service(tables, found)
+    yield from nodes.stepped_clock(service.node_id, STEADY.ignored_s())
+    faults = (*nodes.unhealthy_workers(found), *nodes.workers_out_of_service(tables, found))
+    yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)
     yield from nodes.workers_down(tables, found)
     yield from nodes.drained_nodes(tables, found)
     yield from nodes.distrusted_nodes(tables, found)
@@ -61,7 +63,7 @@ def of_files(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from files.filling_disks(tables, status)
     yield from files.too_many_files(status, replicator.untracked)
     yield from files.waiting_items(tables)
-    yield from files.short_disks(tables, status)
+    yield from nodes.once_per_pool(tables, files.short_disks(tables, status), service.node.settings.notify)
     yield from files.replication(status)
     yield from files.older_games(tables, replicator.volume_fault)
 

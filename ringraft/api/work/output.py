@@ -24,6 +24,7 @@ from ringraft.api.work.routes import ITEM_ID, find_item
 from ringraft.api.work.worker_log import FOLLOW_S_MAX, TEXT_TYPE, local_log, worker_log
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base.clock import wall_s
 from ringraft.base.schema import Boolean, Field, Integer, Number, String
 from ringraft.data import curve
 from ringraft.data.output import POINT_BYTES_MAX, Position, with_gap_marked
@@ -63,7 +64,7 @@ class Attempt:
         if self.is_leased or stream is None or self.end is None or self.end["outcome"] == "expired":
             return not self.is_leased
         ended_s = datetime.fromisoformat(self.end["at"]).timestamp()
-        return time.time() - max(ended_s, stream.updated_s) > LATE_OUTPUT_S
+        return wall_s() - max(ended_s, stream.updated_s) > LATE_OUTPUT_S
 
 
 async def _attempts(call: Call) -> tuple[WorkItem, list[Attempt]]:

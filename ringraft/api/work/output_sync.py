@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import logging
 import sqlite3
-import time
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -26,6 +25,7 @@ from ringraft.api.server.service import Service
 from ringraft.api.work.routes import archived
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base.clock import wall_s
 from ringraft.base.schema import ID, NODE_ID, Array, Boolean, Field, Integer, Object, String
 from ringraft.data.output import METRICS_BYTES_MAX, SERIES_MAX, Position, Update
 from ringraft.data.output_store import OUTPUT_FILE, OutputStore
@@ -174,7 +174,7 @@ async def upload(call: Call) -> Items[OutputPosition | None]:
 
     def store() -> dict[int, Position]:
         own = {
-            number: (Update.from_json(body), created_at, time.time())
+            number: (Update.from_json(body), created_at, wall_s())
             for number, (body, created_at) in accepted.items()
             if (known := sync.store.stream(body["work_id"], body["token"])) is None or known.node_id == body["node_id"]
         }

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import time
 from typing import Final
 
+from ringraft.base.clock import wall_s
 from ringraft.client.presigned import NoStore
 from ringraft.data.inventory import RACY_S
 from ringraft.data.objects.service import REPROBE_S, ObjectStore
@@ -49,7 +49,7 @@ class Mover:
 
     async def move(self) -> None:
         """Go through the disk once. Stops at the store's first failure, which the next run takes up again."""
-        begun_s, changed_s = time.time(), await self._files.on_disk(self._files.store.folders)
+        begun_s, changed_s = wall_s(), await self._files.on_disk(self._files.store.folders)
         folders = [folder for folder in changed_s if changed_s[folder] != self._seen_s.get(folder)]
         for folder in folders:
             if folder not in self._waiting:
@@ -79,7 +79,7 @@ class Mover:
 
         async def move_some() -> None:
             for sha256, _, used_wall_s in left:
-                await self._move(folder, sha256, max(0.0, time.time() - used_wall_s))
+                await self._move(folder, sha256, max(0.0, wall_s() - used_wall_s))
 
         if self._waiting[folder] or (self._done[folder] and not self._keeps_cache):
             for outcome in await asyncio.gather(*(move_some() for _ in range(MOVES_AT_ONCE)), return_exceptions=True):

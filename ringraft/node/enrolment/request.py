@@ -7,12 +7,12 @@ import json
 import logging
 import random
 import ssl
-import time
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import aiohttp
 
+from ringraft.base.clock import wall_s
 from ringraft.base.datadir import StartRefused
 from ringraft.base.join_token import JoinToken
 from ringraft.client import ApiError, Client, ClientError
@@ -137,7 +137,7 @@ def _refusal(token: JoinToken, stored: Stored, error: ApiError) -> StartRefused:
 
 
 def _has_expired(token: JoinToken) -> bool:
-    return token.expires_wall_ms is not None and token.expires_wall_ms <= time.time() * 1000
+    return token.expires_wall_ms is not None and token.expires_wall_ms <= wall_s() * 1000
 
 
 def _expiry(token: JoinToken) -> str:

@@ -50,6 +50,16 @@ class FireSchedule(Op):
     next_wall_ms: int | None
 
 
+@command("move_schedule", since=8)
+class MoveSchedule(Op):
+    """Bring forward a due time that a clock which was ahead has set. Result: ``{status: moved, schedule_id}``."""
+
+    schedule_id: str
+    born: int
+    due_wall_ms: int
+    next_wall_ms: int
+
+
 @command("run_schedule", is_keyed=True)
 class RunSchedule(Op):
     """Add a schedule's item immediately. Result: as ``FireSchedule``."""

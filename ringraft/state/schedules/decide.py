@@ -130,6 +130,15 @@ def fire(tables: ScheduleTables, op: ops.FireSchedule, at: EntryContext) -> Deci
     return _add(tables, moved, at)
 
 
+@decides(ops.MoveSchedule)
+def move(tables: ScheduleTables, op: ops.MoveSchedule, at: EntryContext) -> Decision | Rejected:
+    found = tables.schedules.get(op.schedule_id.lower())
+    if found is None or (found.born, found.due_wall_ms) != (op.born, op.due_wall_ms):
+        return Rejected("conflict", f"{op.schedule_id} is no longer due at this time")
+    records = {("schedule", op.schedule_id.lower()): replace(found, due_wall_ms=op.next_wall_ms)}
+    return Decision(Done({"status": "moved", "schedule_id": found.schedule_id}), records=records)
+
+
 GRACE_MS = 60_000
 """A firing may be this late, after an election or on a busy leader, without counting as missed."""
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.clock import wall_s
 from ringraft.data.files import Files
 from ringraft.data.store import IDLE_S
 
@@ -56,7 +57,7 @@ class Cache:
         self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
         for_claims = free_bytes_min - self._store.free_bytes_min
         self._headroom_bytes = max(min(HEADROOM_BYTES, self._share_bytes), for_claims)
-        self._began_s = time.time()
+        self._began_s = wall_s()
         self._lock = threading.Lock()
         self._used_bytes = 0
         """As of the last listing, plus what was stored since. So it errs on the high side."""
@@ -152,7 +153,7 @@ class Cache:
         return sorted(found)
 
     def _evict(self, listed: Sequence[tuple[float, int, str]], wanted_bytes: float) -> int:
-        old_s, freed, gone = max(self._began_s, time.time() - IDLE_S), 0, []
+        old_s, freed, gone = max(self._began_s, wall_s() - IDLE_S), 0, []
         for used_s, size, sha256 in listed:
             if freed >= wanted_bytes:
                 break

@@ -12,13 +12,13 @@ import asyncio
 import contextlib
 import os
 import threading
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.clock import wall_s
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import state_origin
 from ringraft.data.store import Store, StoreError
@@ -164,7 +164,7 @@ def _prune(root: Path, in_use: Collection[str], user: User | None) -> None:
         with contextlib.suppress(FileNotFoundError):
             if path.name in in_use:
                 os.utime(path, follow_symlinks=False)
-            elif time.time() - path.lstat().st_mtime > UNUSED_S:
+            elif wall_s() - path.lstat().st_mtime > UNUSED_S:
                 remove_tree(path)
 
 

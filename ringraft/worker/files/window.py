@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
@@ -209,7 +210,7 @@ def _prune(store: Store, directory: Path, oldest_ms: int, in_use: set[str], user
             sizes[start] = size
     for other in directory.parent.iterdir():
         with contextlib.suppress(FileNotFoundError):
-            if other.name not in in_use and time.time() - other.stat().st_mtime > UNUSED_S:
+            if other.name not in in_use and wall_s() - other.stat().st_mtime > UNUSED_S:
                 for entry in other.iterdir():
                     _remove(store, entry)
                 remove_tree(other)

@@ -231,9 +231,10 @@ def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
     disks = {"nodes": [{"node_id": "n1", "is_short": True, "is_up": True, "room_bytes": 1 << 29, "full_in_s": 99_999}]}
     present = [*nodes.workers_out_of_service(tables, up), *nodes.voters_down(tables, up, (), SETTINGS)]
     queue, present = Told(), [*present, *files.filling_disks(tables, disks), *files.short_disks(tables, disks)]
-    workers, disk, voter = queue.after(0, present) + queue.after(30_000, present)
+    workers, disk, voter, forecast = (one for step_s in (0, 30, 3570) for one in queue.after(step_s * 1000, present))
     assert workers.title == "Worker 1 is out of service, and 1 more" and workers.text.count("no GPU") == 2
-    assert disk.title == "A disk is filling up, and 1 more" and "n1 has 512 MiB left" in disk.text
+    assert forecast.title == "A disk is filling up", "a distant forecast is told when it has lasted for an hour"
+    assert disk.title == "The disk of n1 is nearly full" and "n1 has 512 MiB left" in disk.text
     assert voter.title == "Voter n3 is down" and "2 of 3 voters are up, and the next failure stops" in voter.text
     keys = {"out_of_service:1", "out_of_service:2", "voter_down:n3", "disks:filling", "disk:n1"}
     assert set(queue.tables.conditions) == keys, "a leader of an earlier release has recorded these"
@@ -247,6 +248,20 @@ def test_a_worker_that_stays_unhealthy_is_told_once():
     queue, present = Told(), list(nodes.unhealthy_workers(machines([hot], {})))
     told = [[(one.topic, one.title) for one in queue.after(step_s * 1000, present)] for step_s in (0, 59, 1, 9999)]
     assert told == [[], [], [("out_of_service", "Worker w1 is unhealthy")], []]
+
+
+def test_the_faults_of_a_pools_machines_are_told_once_and_only_if_they_last():
+    def present(*names):
+        hot = [Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.1, {HEALTH_FAULT_KEY: "hot"}) for name in names]
+        tables = SimpleNamespace(machines={name: SimpleNamespace(pool="cheap") for name in names})
+        return list(nodes.once_per_pool(tables, nodes.unhealthy_workers(machines(hot, {})), SETTINGS))
+
+    queue = Told()
+    for number in range(5):
+        for found in (present(f"cheap-{number}"), present(f"cheap-{number}"), []):
+            assert queue.after(5 * MINUTE_MS, found) == [], "the pool has replaced the machine"
+    told = [one for number in range(9) for one in queue.after(5 * MINUTE_MS, present(f"cheap-{number}"))]
+    assert [one.title for one in told] == ["Worker cheap-3 is unhealthy"]
 
 
 def test_a_budget_is_told_when_it_is_nearly_spent_when_it_is_spent_and_again_after_it_was_raised():

@@ -182,6 +182,7 @@ EVERY_OP_SINCE_7 = (
 
 EVERY_OP_SINCE_8 = (
     ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
+    ops.MoveSchedule("nightly", 5, 9000, 8000),
     ops.RestoreGame("nim", 1, "dev"),
     ops.ExcludeGames("nim_2p", Selection("w7", "g1", bytes(32), (41, 45), 2, 5, 1, 9), "ada", "why", "games.gz"),
     ops.IncludeGames("nim_2p", Selection("w7"), "ada"),
