@@ -589,7 +589,7 @@ class Pools(Duty):
             is_passing = poll.error.cause in (Cause.UNAVAILABLE, Cause.RATE_LIMIT)
             if not is_passing or now_ms - poll.failing_since_ms >= LASTING_MS:
                 detail = f"pool {name} cannot use {record.order.site} {self.text_of(poll.error)}"
-                yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show)
+                yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show, is_passing)
         elif verdict is not None and verdict.code == "provider":
             # A machine of another account is told of by its own pool, and only after two lists.
             if not (site.listings and self.uncovered(record.order, site.listings[-1])):

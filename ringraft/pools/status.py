@@ -44,6 +44,7 @@ class PoolProblem(NamedTuple):
     is_urgent: bool
     detail: str
     fix: str
+    is_outage: bool = False
 
 
 def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:

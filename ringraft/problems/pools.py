@@ -22,10 +22,10 @@ TITLES: Final = {
     "pool_queue_stuck": "has a machine that is stuck",
     "pool_worker_down": "has a machine whose worker is down",
 }
-PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down", "pool_failing", "pool_not_deleted")
-"""These often pass by themselves, and are told only after ``notify.stuck_s``."""
-URGENT_S: Final = 120.0
-"""Or after this time, if they are urgent."""
+PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down", "pool_failing")
+"""Unless they are urgent, these often pass by themselves, and are told only after ``notify.stuck_s``."""
+OUTAGE_S: Final = 300.0
+"""A provider's outage is urgent while the pool has machines, but most end within this time."""
 
 
 def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySettings) -> Iterator[Problem]:
@@ -37,8 +37,8 @@ def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySe
         budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
         codes = ("pool_budget_low", one.code) if one.code == "pool_budget_spent" else (one.code,)
         title = f"Pool {one.pool} {TITLES.get(one.code, 'needs attention')}"
-        lasting_s = min(URGENT_S, settings.stuck_s) if one.is_urgent else settings.stuck_s
-        after_s = lasting_s if one.code in PASSING_CODES else 0.0
+        after_s = min(OUTAGE_S, settings.stuck_s) if one.is_outage else 0.0
+        after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else after_s
         notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s)
         severity = ERROR if one.is_urgent else WARNING
         yield Problem(one.code, one.pool, severity, one.detail, one.fix, "machines", notice=notice)

@@ -278,6 +278,7 @@ def test_a_refused_key_is_told_at_once_and_a_lack_of_offers_when_it_has_lasted()
     problems = [
         pool_status.PoolProblem("a", "pool_provider", True, "the key is refused", "replace it"),
         pool_status.PoolProblem("b", "pool_no_offer", False, "no offer", "raise the price"),
+        pool_status.PoolProblem("c", "pool_waiting", False, "it backs off", "wait"),
     ]
     present = list(of_pools(queue.tables, problems, SETTINGS))
     told = [[one.title for one in queue.after(minutes * MINUTE_MS, present)] for minutes in (0, 14, 1, 60)]
