@@ -213,13 +213,19 @@ data:
   games_bytes_max: null    # the size of all games outside the windows; beyond it the oldest are deleted early; null: no limit
   sync_s: 30               # how often nodes announce their files and the leader plans replication
   link_bytes_per_s: 10485760 # 10 MiB/s; bandwidth limit of background replication between two nodes
-  output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted
+  output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted, first those of loops' games
   wait_s: 300              # how long an item waits for an input that no node can provide; long enough for a node to restart
   store: null              # s3://bucket/prefix: keep files in an object store (the extra s3) instead of on the voters; only voters read this
   store_endpoint: null     # https://host of a store other than AWS; null: AWS_ENDPOINT_URL
   store_region: null       # null: AWS_REGION, else us-east-1
   store_credentials_file: null # an AWS credentials file, reloaded when it changes; null: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
   store_adopts: []         # folders in the store of the lost clusters that this one was restored from; it then deletes their expired files too
+
+archive:
+  fold_after_s: 86400      # a loop's completed self-play and match items are then only counted, and their output is deleted; 0: never. cluster-wide
+  fold_earlier_after_s: 0  # the same for those that a release without folding stored; 0: never. cluster-wide
+  retention_s: 0           # every finished item is then deleted for good, except plans and the trainings of games; 0: never. cluster-wide
+  bytes_max: 8589934592    # 8 GiB; the room for state.db; from half of it on items are folded at once, and from three quarters on status warns. cluster-wide
 
 backup:
   every_s: 3600            # how often the leader writes a backup to data.store; 0: never

@@ -9,6 +9,7 @@ from aiohttp import web
 from ringraft.api.admin import archive_sync, audit, backup, config, notify, tokens
 from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
+from ringraft.api.admin.archive_upkeep import UPKEEP_DEADLINE_S, UPKEEP_S, ArchiveUpkeep
 from ringraft.api.cluster import (
     dashboard,
     distrust,
@@ -73,6 +74,7 @@ HEAD_PATHS = frozenset({"/health", "/livez", "/readyz"})
 """Load balancers probe these paths with HEAD."""
 
 ROUTES: web.AppKey[list[Route]] = web.AppKey("routes", list)
+ARCHIVE_UPKEEP: web.AppKey[ArchiveUpkeep] = web.AppKey("archive_upkeep", ArchiveUpkeep)
 SERVICE: web.AppKey[Service] = web.AppKey("service", Service)
 
 
@@ -188,6 +190,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
         service.problems.include(
             releases=lambda _: app[RELEASE_FAULTS].problems(), joins=lambda _: app[REFUSED_JOINS].problems()
         )
+        app[ARCHIVE_UPKEEP] = ArchiveUpkeep(service, app[OUTPUT_SYNC])
+        service.problems.include(storage=app[ARCHIVE_UPKEEP].problems)
         limits = _LimitsWatcher(service, pipeline, node.replica)
         limits.refresh()
         node.replica.listen(lambda _applied: limits.refresh())
@@ -215,6 +219,7 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("quotas", LOOK_S, service.problems.polled(lambda: quotas.of_quotas(service)))
     loops.every("verdicts", RATINGS_EVERY_S, problems.verdict_check(service))
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
+    loops.every("archive_upkeep", UPKEEP_S, app[ARCHIVE_UPKEEP].run, deadline_s=UPKEEP_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 
 

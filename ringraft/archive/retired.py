@@ -1,46 +1,70 @@
-"""Queries for the items that have left the state machine. They run on the archive's thread."""
+"""Queries for the items that have left the state machine. They run on the archive's reading threads."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
-RETRYABLE = "state IN ('FAILED', 'CANCELLED')"
+from ringraft.archive import folding, kinds
+from ringraft.archive.search import archived_item
+
+RETRYABLE_STATES = ("FAILED", "CANCELLED")
+RETRYABLE = f"state IN {RETRYABLE_STATES}"
+KEYS_AT_ONCE = 500
+"""Older versions of SQLite allow 999 parameters in a statement."""
+EVERY_ROW = 1 << 62
 
 
 @dataclass(slots=True)
 class RetiredGroup:
-    """The counts of a group's retired items."""
+    """The counts of a group's retired items, with the folded ones."""
 
     by_state: Counter[str] = field(default_factory=Counter)
-    first_key: str = ""
-    """The item that finished first."""
+    first: tuple[str, int] | None = None
+    """The work type and the creation time of the item that finished first."""
 
 
-def retired_group(connection: sqlite3.Connection, group: str, recent: Container[str]) -> RetiredGroup:
+def retired_group(connection: sqlite3.Connection, group: str, recent: Collection[str]) -> RetiredGroup:
     """Count a group's archived items, except the ``recent`` ones, which the state machine counts."""
-    found = RetiredGroup()
-    for key, state in connection.execute(
-        "SELECT key, state FROM item WHERE grp = ? ORDER BY finished_wall_ms", (group,)
-    ):
-        if key not in recent:
-            found.by_state[state] += 1
-            found.first_key = found.first_key or key
+    by_state, totals = Counter[str](), kinds.totals(connection, group)
+    rows = connection.execute("SELECT key, state, finished_wall_ms FROM item WHERE grp = ? ORDER BY 3", (group,))
+    retired = (row for row in rows if row[0] not in recent)
+    oldest = next(retired, None)
+    if oldest is not None and kinds.is_filled(connection) and sum(totals.values()) > len(recent):
+        for (_, state), count in totals.items():
+            by_state[state] += count
+        by_state -= _states_of(connection, group, recent)
+    elif oldest is not None:
+        by_state.update((oldest[1], *(row[1] for row in retired)))
+    rows.close()
+    folded = folding.folded(connection, group)
+    firsts = [(one.first_wall_ms, one.work_type, one.created_wall_ms) for one in folded]
+    if oldest is not None:
+        spec = archived_item(connection, oldest[0]).spec
+        firsts.append((oldest[2], spec.new.work_type, spec.created_wall_ms))
+    return RetiredGroup(by_state + folding.by_state(folded), min(firsts)[1:] if firsts else None)
+
+
+def _states_of(connection: sqlite3.Connection, group: str, keys: Collection[str]) -> Counter[str]:
+    found, left = Counter[str](), iter(keys)
+    while some := list(islice(left, KEYS_AT_ONCE)):
+        sql = f"SELECT state, COUNT(*) FROM item WHERE +grp = ? AND key IN ({', '.join('?' * len(some))}) GROUP BY 1"
+        found.update(dict(connection.execute(sql, (group, *some))))
     return found
 
 
-def newest_keys(connection: sqlite3.Connection, group: str, limit: int) -> dict[str, int]:
+def newest_keys(connection: sqlite3.Connection, group: str, work_type: str | None, limit: int) -> dict[str, int]:
     """The ids of a group's finished items in lower case with their finish times, the last to finish first."""
-    sql = "SELECT key, finished_wall_ms FROM item WHERE grp = ? ORDER BY finished_wall_ms DESC, key DESC LIMIT ?"
-    return dict(connection.execute(sql, (group, limit)))
+    return {key: at_ms for at_ms, key in kinds.newest(connection, kinds.Filter(group, work_type), limit)}
 
 
 def retryable_keys(connection: sqlite3.Connection, group: str) -> list[str]:
     """The ids of a group's FAILED and CANCELLED items in lower case, the first to finish first."""
-    sql = f"SELECT key FROM item WHERE grp = ? AND {RETRYABLE} ORDER BY finished_wall_ms, key"
-    return [key for (key,) in connection.execute(sql, (group,))]
+    lists = [kinds.newest(connection, kinds.Filter(group, state=state), EVERY_ROW) for state in RETRYABLE_STATES]
+    return [key for _, key in sorted(place for places in lists for place in places)]
 
 
 def bodies(

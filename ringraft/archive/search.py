@@ -1,18 +1,22 @@
 """Searches live (unfinished) and finished items as one list, in which a group can be one row.
 
-Live items are scanned in the state, in small steps. Finished items are counted and paged by SQLite, on the archive's
+Live items are scanned in the state, in small steps. Finished items are counted and paged by SQLite, on another
 thread. The order is: groups with live items, leased items, waiting items, then finished work, each newest first.
+
+A search by group, type and state alone is answered from the archive's totals, which include folded items.
 """
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
+from ringraft.archive import folding, kinds
 from ringraft.archive.row import item_of
 from ringraft.state.model import FINAL, PENDING
 from ringraft.state.queue.storage.item_codec import unpack_header, unpack_untouched
@@ -23,6 +27,11 @@ STEP_ITEMS: Final = 500
 """Items scanned between two checks of the time slice."""
 FINISHED_MAX: Final = 250_000
 """A search covers the newest this many finished items. A group, an error or an exact id is found at any age."""
+TOTAL_COST: Final = 10
+"""A row of the totals takes as long as about this many items. With very many groups, the newest items are searched."""
+
+Count = tuple[str | None, str, str, int, int, str]
+"""A group, work type and state; the number of such items; and the finish time and key of the newest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +77,8 @@ class Page:
     """Counts by state of the items that match every filter except the state filter."""
     cut_wall_ms: int | None
     """Items that finished before this time were not searched."""
+    folded_wall_ms: int | None
+    """The finish time of the last folded item that might match."""
 
     def rows(self, tables: Tables) -> list[Item | Group]:
         """Resolve the entries to items, on the event loop. An item that finished during the search is listed once."""
@@ -77,7 +88,7 @@ class Page:
 
 
 class Search:
-    """One search for items: run ``scan_live`` to its end on the event loop, then ``page`` on the archive's thread."""
+    """One search for items: run ``scan_live`` to its end on the event loop, then ``page`` as a read of the archive."""
 
     def __init__(self, query: Query) -> None:
         self._query = query
@@ -126,9 +137,11 @@ class Search:
 
     def page(self, connection: sqlite3.Connection, offset: int, limit: int) -> Page:
         """Return up to ``limit`` result rows, starting at ``offset``."""
-        cut_wall_ms = self._cut(connection)
-        where, values = self._conditions(cut_wall_ms)
-        single_count = self._count_finished(connection, where, values)
+        has_totals = self._has_totals(connection)
+        cut_wall_ms = None if has_totals else self._cut(connection)
+        counts = self._totals(connection) if has_totals else self._counted(connection, cut_wall_ms)
+        single_count = self._add_finished(counts)
+        folded_wall_ms = self._add_folded(connection, is_counted=self._is_plain and cut_wall_ms is None)
         state = self._query.state
         groups = [group for group in self._groups.values() if state is None or state in group.by_state]
         live_groups = [group for group in reversed(groups) if group.is_live]
@@ -137,13 +150,41 @@ class Search:
         start, end = max(0, offset - len(live)), max(0, offset + limit - len(live))
         # At most one row for each finished group comes between single items, so SQLite can skip all before these.
         skipped = min(max(0, start - len(done_groups)), single_count)
-        singles = self._singles(connection, where, values, skipped, min(end, single_count) - skipped)
-        done: list[tuple[int, str, Group | str]] = [*done_groups, *singles]
+        singles = self._singles(connection, cut_wall_ms, skipped, min(end, single_count) - skipped, single_count)
+        done: list[tuple[int, str, Group | str]] = [*done_groups, *((at_ms, key, key) for at_ms, key in singles)]
         done.sort(key=lambda row: row[:2], reverse=True)
         entries = [row if isinstance(row, str) else _resolved(connection, row) for row in live[offset : offset + limit]]
         entries += [_resolved(connection, row) for _, _, row in done[start - skipped : end - skipped]]
         total = len(live) + len(done_groups) + single_count
-        return Page(entries, total, self._by_state, cut_wall_ms)
+        return Page(entries, total, self._by_state, cut_wall_ms, folded_wall_ms)
+
+    @property
+    def _is_plain(self) -> bool:
+        query = self._query
+        return (query.text, query.node_id, query.signature, query.since_wall_ms) == (None, None, None, None)
+
+    def _has_totals(self, connection: sqlite3.Connection) -> bool:
+        if not self._is_plain or not kinds.is_filled(connection):
+            return False
+        beyond = "SELECT 1 FROM kind_total LIMIT 1 OFFSET ?"
+        return self._query.group is not None or not connection.execute(beyond, (FINISHED_MAX // TOTAL_COST,)).fetchone()
+
+    def _totals(self, connection: sqlite3.Connection) -> Iterator[Count]:
+        query = self._query
+        where, value = ("grp < ?", kinds.ALL_GROUPS) if query.group is None else ("grp = ?", query.group)
+        for group, work_type, state, count in connection.execute(f"SELECT * FROM kind_total WHERE {where}", (value,)):
+            if query.work_type not in (None, work_type):
+                continue
+            if group and query.folds_groups:
+                yield (
+                    group,
+                    work_type,
+                    state,
+                    count,
+                    *kinds.newest(connection, kinds.Filter(group, query.work_type), 1)[0],
+                )
+            else:
+                yield None, work_type, state, count, 0, ""
 
     def _cut(self, connection: sqlite3.Connection) -> int | None:
         if self._query.group is not None or self._query.signature is not None:
@@ -155,8 +196,10 @@ class Search:
     def _conditions(self, cut_wall_ms: int | None) -> tuple[str, dict[str, Any]]:
         """SQL for all filters but the state, and its parameters."""
         query = self._query
-        # SQLite's lower() knows ASCII only, so other letters must match in their case.
-        has_text = "(instr(lower({0}), :lower) OR instr({0}, :text))".format
+        # SQLite knows the case of ASCII letters only, so others must match as typed or in lower case.
+        like = "{0} LIKE :text ESCAPE '!'"
+        has_text = (like if self._text.isascii() else f"({like} OR instr(lower({{0}}), :lower))").format
+        pattern = query.text and "%" + re.sub("[!%_]", r"!\g<0>", query.text) + "%"
         failed_with = "(state = 'FAILED' AND key IN (SELECT key FROM failure WHERE {}))".format
         in_columns = " OR ".join(map(has_text, ("key", "work_type", "grp", "node_id")))
         conditions = {
@@ -166,17 +209,45 @@ class Search:
             "signature": (query.signature, failed_with("signature = :signature")),
             "since": (query.since_wall_ms, "finished_wall_ms >= :since"),
             "cut": (cut_wall_ms, "(finished_wall_ms >= :cut OR key = :lower)"),
-            "text": (query.text, f"({in_columns} OR {failed_with(has_text('error'))})"),
+            "text": (pattern, f"({in_columns} OR {failed_with(has_text('error'))})"),
         }
         where = " AND ".join(sql for value, sql in conditions.values() if value is not None) or "1"
         return where, {"lower": self._text, **{name: value for name, (value, _) in conditions.items()}}
 
-    def _count_finished(self, connection: sqlite3.Connection, where: str, values: dict[str, Any]) -> int:
+    def _table(self, connection: sqlite3.Connection) -> str:
+        """The table in which all rows that may match are read sooner."""
+        group = self._query.group
+        is_large = group is not None and self._query.signature is None and kinds.is_large(connection, group)
+        return "item_kind" if is_large else "item"
+
+    def _counted(self, connection: sqlite3.Connection, cut_wall_ms: int | None) -> Iterable[Count]:
+        query, (where, values) = self._query, self._conditions(cut_wall_ms)
+        columns = "grp, work_type, state" if query.folds_groups else "NULL, work_type, state"
+        return connection.execute(
+            f"SELECT {columns}, COUNT(*), MAX(finished_wall_ms), key FROM {self._table(connection)} "
+            f"WHERE {where} GROUP BY {'grp, ' if query.folds_groups else ''}work_type, state",
+            values,
+        )
+
+    def _add_folded(self, connection: sqlite3.Connection, *, is_counted: bool) -> int | None:
+        """Add the folded items to the counts and groups. Return the finish time of the last one that might match."""
+        query = self._query
+        found = [
+            one
+            for one in folding.folded(connection, query.group)
+            if query.work_type in (None, one.work_type) and one.last_wall_ms >= (query.since_wall_ms or 0)
+        ]
+        for one in found if is_counted else ():
+            self._by_state[one.state] += one.count
+            if one.group in self._groups:
+                self._groups[one.group].add(one.state, one.work_type, one.count, one.last_wall_ms)
+        state = "FAILED" if query.signature is not None else query.state
+        return max((one.last_wall_ms for one in found if state in (None, one.state)), default=None)
+
+    def _add_finished(self, counts: Iterable[Count]) -> int:
         """Add the finished items to the counts and groups. Return the number that are listed individually."""
-        columns = "grp, work_type" if self._query.folds_groups else "NULL, ''"
-        sql = f"SELECT {columns}, state, COUNT(*), MAX(finished_wall_ms), key FROM item WHERE {where} GROUP BY 1, 2, 3"
         singles = 0
-        for name, work_type, state, count, at_ms, key in connection.execute(sql, values):
+        for name, work_type, state, count, at_ms, key in counts:
             self._by_state[state] += count
             if name is not None:
                 self._groups.setdefault(name, Group(name, key)).add(state, work_type, count, at_ms)
@@ -185,17 +256,26 @@ class Search:
         return singles
 
     def _singles(
-        self, connection: sqlite3.Connection, where: str, values: dict[str, Any], offset: int, limit: int
-    ) -> list[tuple[int, str, str]]:
-        """(finish time, key, key) of the finished items that are listed individually, not as part of a group."""
+        self, connection: sqlite3.Connection, cut_wall_ms: int | None, offset: int, limit: int, count: int
+    ) -> list[kinds.Place]:
+        """The finished items that are listed individually, not as part of a group. There are ``count``."""
+        query = self._query
         if limit <= 0:
             return []
+        if query.text is None and query.signature is None:
+            # The caller has counted the items since the cut and ``since_wall_ms``, and asks for no others.
+            group = kinds.NO_GROUP if query.folds_groups else query.group
+            wanted = kinds.Filter(group, query.work_type, query.state, query.node_id)
+            return kinds.newest(connection, wanted, limit, offset=offset)
+        where, values = self._conditions(cut_wall_ms)
         where += " AND grp IS NULL" if self._query.folds_groups else ""
         where += " AND state = :state" if self._query.state in FINAL else ""
         order = "ORDER BY finished_wall_ms DESC, key DESC LIMIT :limit OFFSET :offset"
         more = {"state": self._query.state, "limit": limit, "offset": offset}
+        # In ``item``, which has them in order, the page is found after a share of the rows.
+        table = "item" if count > kinds.ROW_COST * (offset + limit) else self._table(connection)
         return connection.execute(
-            f"SELECT finished_wall_ms, key, key FROM item WHERE {where} {order}", values | more
+            f"SELECT finished_wall_ms, key FROM {table} WHERE {where} {order}", values | more
         ).fetchall()
 
 
@@ -209,6 +289,6 @@ def _resolved(connection: sqlite3.Connection, row: Group | str) -> Item | Group:
 
 
 def archived_item(connection: sqlite3.Connection, key: str) -> Item:
-    """Read an item by key. The key must come from the same call on the archive's thread, so that the row exists."""
+    """Read an item by key. The key must come from the same read of the archive, so that the row exists."""
     (body,) = connection.execute("SELECT body FROM item WHERE key = ?", (key,)).fetchone()
     return item_of(body)

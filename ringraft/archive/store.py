@@ -1,4 +1,6 @@
-"""The archive of finished items: the SQLite database ``state.db``, used from one thread.
+"""The archive of finished items: the SQLite database ``state.db``.
+
+One thread writes. Reads have their own threads and connections, so a slow query never delays a result.
 
 An item is read from here only after it has left the state machine. A crash loses at most the rows not yet written.
 The state keeps those items for ``queue.retention_s``, so the backlog writes them after the restart.
@@ -11,14 +13,16 @@ import logging
 import re
 import sqlite3
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, closing, contextmanager
 from itertools import chain
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import msgpack
 
+from ringraft.archive import kinds
 from ringraft.archive.row import ArchiveRow
 from ringraft.responses.work import WorkItem
 
@@ -73,8 +77,16 @@ IS_FIRST_STEP = (
 Both parameters are the ``planner`` entry of a config as msgpack, which a body contains verbatim.
 """
 
+READERS = 3
+"""Threads that read. With several, a long search does not delay the lookup of an item."""
 READS_MAX = 64
-"""Maximum number of reads that wait for the archive's thread. Further reads are refused."""
+"""Maximum number of reads that run or wait. Further reads are refused."""
+WAL_BYTES_KEPT = 64 << 20
+"""The write-ahead log grows while a backup reads, and is then cut back to this size."""
+FREE_PAGES_KEPT = 4096
+"""So many free pages, 16 MiB, stay in the file for the next items."""
+RETURNED_AT_ONCE = 1024
+"""Free pages that one transaction returns to the file system."""
 
 HISTORY_LIMIT_MAX = 1000
 BACKFILL_ROWS = 1000
@@ -119,7 +131,7 @@ def sqlite_fault() -> str | None:
 
 
 class DerivedTables(Protocol):
-    """Tables in the same database that are derived from archived items. Called on the archive's thread."""
+    """Tables in the same database that are derived from archived items. Called on the writing thread."""
 
     def opened(self, connection: sqlite3.Connection) -> None:
         """Create or migrate the tables. This may read the whole archive."""
@@ -130,8 +142,31 @@ class DerivedTables(Protocol):
         ...
 
 
+class Snapshot:
+    """The database as of one moment, for a series of reads on a thread of their own."""
+
+    def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
+        self._connect = connect
+        self._connection: sqlite3.Connection | None = None
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-backup")
+
+    async def read(self, query: Callable[[sqlite3.Connection], T]) -> T:
+        """The first read fixes the moment. Raises sqlite3.Error."""
+        return await asyncio.get_running_loop().run_in_executor(self._thread, lambda: query(self._begun()))
+
+    def _begun(self) -> sqlite3.Connection:
+        if self._connection is None:
+            self._connection = self._connect()
+            self._connection.execute("BEGIN")
+        return self._connection
+
+    def close(self) -> None:
+        self._thread.submit(lambda: None if self._connection is None else self._connection.close())
+        self._thread.shutdown(wait=False)
+
+
 class Archive:
-    """Finished items by id and by finish time. The archive has no size limit, because it is the record of all work."""
+    """Finished items by id and by finish time. Only ``folding`` removes old ones."""
 
     def __init__(
         self, path: Path, *, render_body: Callable[[bytes], WorkItem], derived: Sequence[DerivedTables] = ()
@@ -142,6 +177,8 @@ class Archive:
         self._derived = derived
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-archive")
         self._connection: sqlite3.Connection | None = None
+        self._readers = ThreadPoolExecutor(max_workers=READERS, thread_name_prefix="ringraft-archive-read")
+        self._idle: list[sqlite3.Connection] = []
         self._reads = 0
         self._is_closed = False
         self._error: str | None = None
@@ -150,6 +187,10 @@ class Archive:
         """Every item that finished at or before this log index is archived, unless ``is_lacking`` is set."""
         self.is_lacking = False
         """True if items may have been retired before this node received the log. Other voters' archives have them."""
+        self.used_bytes = 0
+        """The size of the database without its free pages, as of the last ``tidy``."""
+        self.file_bytes = 0
+        """The same with the free pages and the write-ahead log."""
 
     @property
     def fault(self) -> str | None:
@@ -169,6 +210,7 @@ class Archive:
     async def close(self) -> None:
         """Finish the queued operations and close the database. Later operations are refused."""
         self._is_closed = True
+        await asyncio.to_thread(self._readers.shutdown)
         await self._on_thread(self._close)
         self._thread.shutdown(wait=True)
 
@@ -178,10 +220,10 @@ class Archive:
         Raises sqlite3.Error, in which case nothing is stored.
         """
         keys = [(work_id.lower(),) for work_id in reopened]
-        meta = (("archived_index", through), ("is_lacking", int(self.is_lacking)))
+        is_lacking = self.is_lacking
         self._storing_since_s = time.monotonic()
         try:
-            await self._on_thread(lambda: self._store(items, keys, meta))
+            await self._on_thread(lambda: self._store(items, keys, through, is_lacking))
         except Exception as error:
             self._error = str(error) or type(error).__name__
             raise
@@ -208,11 +250,12 @@ class Archive:
 
         ``node_id`` is the node of the last grant. Raises ArchiveBusy, BadCursor.
         """
-        wanted = {"state": state, "work_type": work_type, "grp": group, "node_id": node_id}
-        filters = {column: value for column, value in wanted.items() if value is not None}
+        wanted = kinds.Filter(group, work_type, state, node_id)
         after = parse_cursor(cursor) if cursor is not None else None
         count = max(1, min(limit, HISTORY_LIMIT_MAX))
-        bodies, following = await self.read(lambda connection: _history(connection, filters, after, count))
+        bodies, following = await self.read(
+            lambda connection: _page_of(connection, kinds.newest(connection, wanted, count + 1, before=after), count)
+        )
         return [self._render_body(body) for body in bodies], following
 
     async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[WorkItem], str | None]:
@@ -222,21 +265,14 @@ class Archive:
         """
         after = parse_cursor(cursor) if cursor is not None else None
         marker = msgpack.packb("planner") + msgpack.packb(planner)
-        condition = (IS_FIRST_STEP, marker, marker)
-        bodies, following = await self.read(lambda db: _history(db, {"work_type": "plan"}, after, limit, condition))
+        bodies, following = await self.read(
+            lambda connection: _page_of(connection, _first_steps(connection, marker, after, limit + 1), limit)
+        )
         return [self._render_body(body) for body in bodies], following
 
-    async def newest_row(self) -> int:
-        """Return the newest rowid, for use with ``page``. Raises ArchiveBusy."""
-        return await self.read(_newest_row)
-
-    async def page(self, after: int, upto: int, limit: int) -> tuple[list[ArchiveRow], int]:
-        """Return rows with ``after < rowid <= upto``, and the last rowid returned. Raises ArchiveBusy."""
-        return await self.read(lambda connection: _page(connection, after, upto, limit))
-
     async def page_of_bytes(self, after: int, limit: int, bytes_max: int) -> tuple[list[ArchiveRow], int]:
-        """Like ``page``, but stop after the row that takes the total size over ``bytes_max``. Raises ArchiveBusy."""
-        return await self.read(lambda connection: _page_of_bytes(connection, after, limit, bytes_max))
+        """Return the rows after a rowid until they exceed ``bytes_max``, and the last rowid. Raises ArchiveBusy."""
+        return await self.read(lambda connection: rows_after(connection, after, limit, bytes_max))
 
     async def add(self, rows: Sequence[ArchiveRow]) -> None:
         """Insert rows from another voter's archive. If an item finished twice, the later row wins.
@@ -254,19 +290,34 @@ class Archive:
         """Return the number of archived items. Raises ArchiveBusy."""
         return await self.read(_count)
 
+    async def tidy(self) -> bool:
+        """Do a short step of housekeeping, and return whether more is left. Raises ArchiveBusy, sqlite3.Error."""
+        is_filled = await self.write(kinds.fill_some)
+        self._check_open()
+        has_more, self.used_bytes, self.file_bytes = await self._on_thread(self._shrink)
+        return has_more or not is_filled
+
+    @asynccontextmanager
+    async def snapshot(self) -> AsyncIterator[Snapshot]:
+        """Raises ArchiveBusy, sqlite3.Error."""
+        self._check_open()
+        with closing(Snapshot(self._reader)) as snapshot:
+            await snapshot.read(lambda connection: _body(connection, ""))
+            yield snapshot
+
     # These methods run on the event loop.
 
     async def _on_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def read(self, query: Callable[[sqlite3.Connection], T]) -> T:
-        """Run ``query`` on the archive's thread and return its result. Raises ArchiveBusy."""
+        """Run ``query`` on another thread. It sees the database as of one moment. Raises ArchiveBusy."""
         self._check_open()
         if self._reads >= READS_MAX:
             raise ArchiveBusy
         self._reads += 1
         try:
-            return await self._on_thread(lambda: query(self._opened()))
+            return await asyncio.get_running_loop().run_in_executor(self._readers, self._read, query)
         except sqlite3.OperationalError as fault:
             # A disk error, or another process holds a lock. The node keeps serving, and other voters have the rows.
             log.warning("the archive cannot be read action=archive_unread path=%s fault=%s", self._path, fault)
@@ -286,7 +337,29 @@ class Archive:
             # During shutdown, requests in flight can outlive the archive.
             raise ArchiveBusy("this node is stopping and has closed its archive; try another node")
 
-    # These methods run on the archive's thread.
+    # These methods run on the reading threads.
+
+    def _reader(self) -> sqlite3.Connection:
+        connection = sqlite3.connect(self._path, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False)
+        connection.execute("PRAGMA query_only = ON")
+        return connection
+
+    def _read(self, query: Callable[[sqlite3.Connection], T]) -> T:
+        try:
+            connection = self._idle.pop()
+        except IndexError:
+            connection = self._reader()
+        try:
+            connection.execute("BEGIN")
+            found = query(connection)
+            connection.execute("COMMIT")
+        except BaseException:
+            connection.close()
+            raise
+        self._idle.append(connection)
+        return found
+
+    # These methods run on the writing thread.
 
     def _opened(self) -> sqlite3.Connection:
         assert self._connection is not None, "the archive is not open"
@@ -295,7 +368,12 @@ class Archive:
     def _open(self) -> tuple[int, bool]:
         connection = sqlite3.connect(self._path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
         try:
+            # This has an effect only on a new file. An older one uses its free pages again, and does not shrink.
+            connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
+            connection.execute(f"PRAGMA journal_size_limit={WAL_BYTES_KEPT}")
+            # Without this, a row that REPLACE deletes fires no trigger.
+            connection.execute("PRAGMA recursive_triggers=ON")
             # In WAL mode, NORMAL survives a process crash. Rows lost in a power failure are still in the state, and the
             # backlog writes them again.
             connection.execute("PRAGMA synchronous=NORMAL")
@@ -305,6 +383,7 @@ class Archive:
             connection.executescript(SCHEMA)
             connection.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
             meta = dict(connection.execute("SELECT name, value FROM meta").fetchall())
+            kinds.create(connection, meta.get("archived_index", 0))
             for each in self._derived:
                 each.opened(connection)
         except sqlite3.DatabaseError:
@@ -313,12 +392,28 @@ class Archive:
         self._connection = connection
         return int(meta.get("archived_index", 0)), bool(meta.get("is_lacking", 0))
 
+    def _shrink(self) -> tuple[bool, int, int]:
+        """Return some free pages to the file system. Returns whether more can be, and the two sizes."""
+        connection = self._opened()
+
+        def pragma(name: str) -> int:
+            return int(connection.execute(f"PRAGMA {name}").fetchone()[0])
+
+        spare = pragma("freelist_count") - FREE_PAGES_KEPT if pragma("auto_vacuum") else 0
+        if spare > 0:
+            connection.executescript(f"PRAGMA incremental_vacuum({min(spare, RETURNED_AT_ONCE)})")
+        pages, page_bytes, wal = pragma("page_count"), pragma("page_size"), Path(f"{self._path}-wal")
+        wal_bytes = wal.stat().st_size if wal.exists() else 0
+        return spare > RETURNED_AT_ONCE, (pages - pragma("freelist_count")) * page_bytes, pages * page_bytes + wal_bytes
+
     def _close(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
-    def _store(self, rows: Sequence[ArchiveRow], keys: list[tuple[str]], meta: Iterable[tuple[str, int]]) -> None:
+    def _store(self, rows: Sequence[ArchiveRow], keys: list[tuple[str]], through: int, is_lacking: bool) -> None:
         def change(connection: sqlite3.Connection) -> None:
             connection.executemany("DELETE FROM item WHERE key = ?", keys)
             whole = len(rows) - len(rows) % ROWS_AT_ONCE
@@ -328,7 +423,8 @@ class Archive:
             connection.executemany(INSERT + ROW, rows[whole:])
             for each in self._derived:
                 each.stored(connection, rows)
-            _set_meta(connection, meta)
+            _set_meta(connection, (("archived_index", through), ("is_lacking", int(is_lacking))))
+            kinds.note_stored(connection, through)
 
         self._changed(change)
 
@@ -370,41 +466,27 @@ def backfill(
             connection.execute("ROLLBACK")
 
 
-def fill(path: Path, rows: Iterable[ArchiveRow]) -> int:
-    """Create an archive for a node that has not started yet, and return the row count. Raises sqlite3.Error."""
-    connection = sqlite3.connect(path, isolation_level=None)
-    try:
-        connection.executescript(SCHEMA)
+@contextmanager
+def create_file(path: Path) -> Iterator[sqlite3.Connection]:
+    """Create an empty database for a node that has not started yet. The block is one transaction."""
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        path.chmod(0o600)
+        connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
         connection.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
         connection.execute("BEGIN")
-        counted = 0
-        for row in rows:
-            connection.execute("INSERT OR REPLACE INTO item VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-            counted += 1
+        yield connection
         connection.execute("COMMIT")
-    finally:
-        connection.close()
-    path.chmod(0o600)
-    return counted
 
 
-def _newest_row(connection: sqlite3.Connection) -> int:
-    (newest,) = connection.execute("SELECT MAX(rowid) FROM item").fetchone()
-    return int(newest or 0)
+def fill(path: Path, rows: Iterable[ArchiveRow]) -> int:
+    """Create an archive that has only items, and return their number. Raises sqlite3.Error."""
+    with create_file(path) as connection:
+        for statement in SCHEMA.split(";"):
+            connection.execute(statement)
+        return connection.executemany(INSERT + ROW, rows).rowcount
 
 
-def _page(connection: sqlite3.Connection, after: int, upto: int, limit: int) -> tuple[list[ArchiveRow], int]:
-    rows = connection.execute(
-        "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item "
-        "WHERE rowid > ? AND rowid <= ? ORDER BY rowid LIMIT ?",
-        (after, upto, limit),
-    ).fetchall()
-    return [ArchiveRow(*row[1:]) for row in rows], rows[-1][0] if rows else upto
-
-
-def _page_of_bytes(
-    connection: sqlite3.Connection, after: int, limit: int, bytes_max: int
-) -> tuple[list[ArchiveRow], int]:
+def rows_after(connection: sqlite3.Connection, after: int, limit: int, bytes_max: int) -> tuple[list[ArchiveRow], int]:
     found, size, last = [], 0, after
     query = "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item WHERE rowid > ? "
     for row in connection.execute(query + "ORDER BY rowid LIMIT ?", (after, limit)):
@@ -424,35 +506,26 @@ def _body(connection: sqlite3.Connection, key: str) -> bytes | None:
     return None if found is None else bytes(found[0])
 
 
-def _history(
-    connection: sqlite3.Connection,
-    filters: Mapping[str, str],
-    after: tuple[int, str] | None,
-    count: int,
-    extra: tuple[Any, ...] = (),
-) -> tuple[list[bytes], str | None]:
-    """Query one page of history. ``extra`` is a further SQL condition, followed by its parameters."""
-    # Column names come from the fixed set in Archive.history, values only as parameters.
-    conditions = [f"{column} = ?{' COLLATE NOCASE' if column == 'node_id' else ''}" for column in filters]
-    values: list[Any] = list(filters.values())
-    if filters.get("work_type") == "plan":
-        # Plans are rare and often listed. SQLite uses their partial index only if the statement has the literal.
-        conditions.append("work_type = 'plan'")
-    conditions += extra[:1]
-    values += extra[1:]
-    if after is not None:
-        conditions.append("(finished_wall_ms, key) < (?, ?)")
-        values += after
-    where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-    rows = connection.execute(
-        f"SELECT finished_wall_ms, key, body FROM item {where} ORDER BY finished_wall_ms DESC, key DESC LIMIT ?",
-        (*values, count + 1),
+def _first_steps(
+    connection: sqlite3.Connection, marker: bytes, before: kinds.Place | None, count: int
+) -> list[kinds.Place]:
+    older = "AND (finished_wall_ms, key) < (?, ?)" if before else ""
+    return connection.execute(
+        f"SELECT finished_wall_ms, key FROM item WHERE work_type = 'plan' AND {IS_FIRST_STEP} {older} "
+        "ORDER BY finished_wall_ms DESC, key DESC LIMIT ?",
+        (marker, marker, *(before or ()), count),
     ).fetchall()
-    more = f"{rows[count - 1][0]}~{rows[count - 1][1]}" if len(rows) > count else None
-    return [bytes(body) for _, _, body in rows[:count]], more
+
+
+def _page_of(connection: sqlite3.Connection, places: list[kinds.Place], count: int) -> tuple[list[bytes], str | None]:
+    """The bodies of the first ``count`` places, and the cursor of the next page if there are more."""
+    more = "~".join(map(str, places[count - 1])) if len(places) > count else None
+    return [body for _, key in places[:count] if (body := _body(connection, key)) is not None], more
 
 
 def _count(connection: sqlite3.Connection) -> int:
+    if kinds.is_filled(connection):
+        return sum(kinds.totals(connection, kinds.ALL_GROUPS).values())
     (count,) = connection.execute("SELECT COUNT(*) FROM item").fetchone()
     return int(count)
 

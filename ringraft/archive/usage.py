@@ -165,8 +165,9 @@ def _report(connection: sqlite3.Connection, hour: int) -> Report:
     ).fetchall()
     # Games of minutes without samples are left out, or they would seem to have cost nothing.
     (games,) = connection.execute(
-        "SELECT TOTAL(games) FROM played WHERE at_wall_ms >= ? "
-        "AND at_wall_ms / 60000 IN (SELECT minute FROM usage_by_minute)",
-        (since_wall_ms,),
+        "SELECT TOTAL(games) FROM (SELECT at_wall_ms / 60000 AS minute, games FROM played WHERE at_wall_ms >= :since "
+        "UNION ALL SELECT minute, games FROM folded_games WHERE minute >= :since / 60000) "
+        "WHERE minute IN (SELECT minute FROM usage_by_minute)",
+        {"since": since_wall_ms},
     ).fetchone()
     return Report(since_wall_ms, sums, int(games), series)

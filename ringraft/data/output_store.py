@@ -37,8 +37,12 @@ CURVE_POINTS_MAX: Final = 4000
 """A series that spans several attempts is downsampled to about this many points when it is read."""
 CURVE_BYTES_MAX: Final = 4 << 20
 EVICTED_AT_ONCE: Final = 64
+OF_LOOP_GAMES: Final = "work_id GLOB 'loop-*.g[0-9]*.*' AND work_id NOT GLOB '*.train.*'"
+"""Selects the streams of loops' self-play and matches. They are most of all streams, and are seldom read."""
+LOOP_GAMES_SHARE: Final = 0.75
+"""Above this share of its room, the store evicts such streams. So it evicts no other while any of them is left."""
 
-SCHEMA: Final = """
+SCHEMA: Final = f"""
 PRAGMA auto_vacuum = INCREMENTAL;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
@@ -51,6 +55,7 @@ CREATE TABLE IF NOT EXISTS streams (
     seq INTEGER NOT NULL DEFAULT 0, UNIQUE (work_id, token));
 CREATE INDEX IF NOT EXISTS streams_by_seq ON streams (seq);
 CREATE INDEX IF NOT EXISTS streams_by_age ON streams (updated_s);
+CREATE INDEX IF NOT EXISTS loop_games_by_age ON streams (updated_s) WHERE {OF_LOOP_GAMES};
 CREATE TABLE IF NOT EXISTS chunks (
     stream INTEGER NOT NULL REFERENCES streams ON DELETE CASCADE, stop INTEGER NOT NULL, data BLOB NOT NULL,
     PRIMARY KEY (stream, stop));
@@ -108,6 +113,8 @@ class OutputStore:
         self._retention_s = retention_s
         self._free_bytes_min = free_bytes_min
         self._connection: sqlite3.Connection | None = None
+        self.used_bytes = 0
+        """The size of the database after the last eviction. Any thread may read it."""
 
     @property
     def _db(self) -> sqlite3.Connection:
@@ -223,23 +230,31 @@ class OutputStore:
         if size > 2 * METRICS_BYTES_MAX:  # The sender is not downsampling its points.
             db.execute("DELETE FROM points WHERE stream = ? AND number >= ?", (stream_id, have))
 
+    def forget(self, work_ids: Sequence[str]) -> None:
+        """Delete the output of items that have been removed from the archive. The ids are in lower case."""
+        if self._select("SELECT 1 FROM streams LIMIT 1"):
+            with self._db as db:
+                db.executemany("DELETE FROM streams WHERE work_id = ?", zip(work_ids))
+            db.executescript("PRAGMA incremental_vacuum")
+
     def evict(self) -> None:
         """Delete expired output, then the oldest output while the database is too large or the disk too full."""
         if not self._select("SELECT 1 FROM streams LIMIT 1"):
+            self.used_bytes = 0
             return
-        allowed = min(self._bytes_max, self._used_bytes() + shutil.disk_usage(self._path).free - self._free_bytes_min)
-        oldest = "SELECT id FROM streams WHERE updated_s < ? ORDER BY updated_s LIMIT ?"
-        delete, count = f"DELETE FROM streams WHERE id IN ({oldest})", 0
+        room = self._used_bytes() + shutil.disk_usage(self._path).free - self._free_bytes_min
+        # This store rarely causes a full disk, so it may always keep 16 MiB of the newest output.
+        allowed = min(self._bytes_max, max(room, 16 << 20))
+        delete = "DELETE FROM streams WHERE id IN (SELECT id FROM streams WHERE {} ORDER BY updated_s LIMIT ?)".format
         with self._db as db:
-            count += db.execute(delete, (wall_s() - self._retention_s, EVICTED_AT_ONCE)).rowcount
-            # This store rarely causes a full disk, so it may always keep 16 MiB of the newest output.
-            while self._used_bytes() > max(allowed, min(self._bytes_max, 16 << 20)):
-                if not db.execute(delete, (float("inf"), 1)).rowcount:
-                    break
-                count += 1
+            count = db.execute(delete("updated_s < ?"), (wall_s() - self._retention_s, EVICTED_AT_ONCE)).rowcount
+            for which, limit in ((OF_LOOP_GAMES, LOOP_GAMES_SHARE * allowed), ("1", allowed)):
+                while self._used_bytes() > limit and db.execute(delete(which), (1,)).rowcount:
+                    count += 1
         if count:
             db.executescript("PRAGMA incremental_vacuum")
             log.debug("deleted the oldest output action=output_evicted streams=%d", count)
+        self.used_bytes = self._used_bytes()
 
     def _used_bytes(self) -> int:
         pages, free, size = (

@@ -11,7 +11,7 @@ import io
 import logging
 import math
 import sqlite3
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
-from ringraft.consensus.base import ProposalError
+from ringraft.consensus.base import NotLeader, ProposalError
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
 from ringraft.data.objects import backups
-from ringraft.data.objects.backups import Backup
+from ringraft.data.objects.backups import Backup, Part, PartStore
 from ringraft.data.objects.bucket import NoSuchKey, StoreFault
 from ringraft.data.objects.index import SHARDS, Entry, Index
 from ringraft.data.objects.layout import file_key
@@ -52,6 +52,8 @@ TURN_S: Final = 60.0
 VERSIONS_EVERY_S: Final = 3600.0
 INCOMING_KEPT_S: Final = 86_400.0
 """An upload that was not committed within this time is deleted."""
+ABANDONED_S: Final = TASK_S
+"""A part of no backup is deleted after this time, when the task that uploaded it has surely ended."""
 REPLACED_KEPT_S: Final = 900.0
 """How long a replaced checkpoint stays, because an export or a backup may be copying it."""
 DELETED_AT_ONCE: Final = 1000
@@ -99,17 +101,18 @@ class StoreUpkeep(Duty):
         store: ObjectStore,
         *,
         files: FileReplicator,
-        backup: Callable[[], AsyncGenerator[bytes, None]],
+        backup: Callable[[Container[bytes]], AsyncGenerator[Part, None]],
         settings: Settings,
         cache: Path,
     ) -> None:
-        """``backup`` yields a backup of the state as it is at its first step. ``cache`` is a directory of its own."""
+        """``backup`` yields the parts of a backup (``rescue.live``). ``cache`` is a directory of its own."""
         self._store = store
         self._bucket = store.bucket
         self.writer = Writer(store, context.leads)
         super().__init__(context)
         self._files = files
         self._backup = backup
+        self._parts = PartStore(self._bucket)
         self._settings = settings
         self._cache = cache
         self._epoch: object = ()
@@ -127,6 +130,7 @@ class StoreUpkeep(Duty):
             self._epoch, store.upkeep_faults, store.last_backup, store.keeps_versions = epoch, {}, None, False
             self._outdated_s, self._next_shard = self._clock.monotonic_s(), {}
             await store.drop_indexes()
+            self._parts = PartStore(self._bucket)
             self._due_s = {DELETING: self._clock.monotonic_s() + COLLECT_EVERY_S}
         if not store.is_readable:
             return
@@ -185,6 +189,8 @@ class StoreUpkeep(Duty):
             return found[-1].made_wall_s + every_s - now_s
         # The names must sort in order, also after a leader whose clock was ahead.
         backup = backups.new_backup(folder, max(now_s, found[-1].made_wall_s + 0.001 if found else 0.0))
+        # The oldest backup lends no parts, because a leader that follows this one deletes it next.
+        await self._parts.begin(folder, found[-max(1, self._settings.backup.keep - 1) :])
         await self._write(backup)
         self._show(backup)
         log.info("wrote a backup to the object store action=store_backup key=%s", backup.key)
@@ -195,19 +201,31 @@ class StoreUpkeep(Duty):
     async def _write(self, backup: Backup) -> None:
         await self._consensus.read_barrier(deadline_s=PROPOSE_S)
         before = await referenced(self._tables)
-        async with aclosing(self._backup()) as frames:
-            head = await anext(frames)
+        store, entries = self._store, []
+
+        async def add(part: Part) -> None:
+            entry, uploaded_bytes = await self._parts.add(backup, part)
+            entries.append(entry)
+            store.backup_uploaded_bytes += uploaded_bytes
+
+        async with aclosing(self._backup(self._parts.stored)) as parts:
+            head = await anext(parts)
             # The scans are time-sliced, so the state changes during each. Together they cover the moment between them.
             after = await referenced(self._tables)
-            await backups.write_files(self._bucket, backup, chain(before, (one for one in after if one not in before)))
-            del before, after
+            files = chain(before, (one for one in after if one not in before))
+            store.backup_uploaded_bytes += await backups.write_files(self._bucket, backup, files)
+            del before, after, files
+            await add(head)
+            async for part in parts:
+                await add(part)
+        await self._confirm_office()
+        store.backup_uploaded_bytes += await self._parts.commit(backup, entries)
 
-            async def content() -> AsyncIterator[bytes]:
-                yield head
-                async for frame in frames:
-                    yield frame
-
-            await self._bucket.write(backup.key, content())
+    async def _confirm_office(self) -> None:
+        """Raises ProposalError if another voter has led meanwhile, which may have deleted what this one relies on."""
+        await self._consensus.read_barrier(deadline_s=PROPOSE_S)
+        if not self.leads() or self._consensus.status().epoch != self._epoch:
+            raise NotLeader(None)
 
     def _show(self, backup: Backup) -> None:
         made_at = rfc3339(round(backup.made_wall_s * 1000))
@@ -221,8 +239,9 @@ class StoreUpkeep(Duty):
             -self._settings.backup.keep :
         ]
         old = [one for one in found if one not in kept and one.name < newest.name]
-        await self._bucket.delete([one.key for one in old])
-        await self._bucket.delete([one.files_key for one in old])
+        await self._confirm_office()
+        whole = [one for one in found if one.size_bytes and one not in old]
+        await self._parts.delete(folder, old, whole, backups.new_backup(folder, newest.made_wall_s - ABANDONED_S))
 
     async def _own_folders(self) -> list[str]:
         """The folders in which this cluster may delete."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringraft.archive.failures import FailureTable
 from ringraft.archive.files import CheckpointTable
+from ringraft.archive.folding import FoldTables
 from ringraft.archive.row import render_body
 from ringraft.archive.store import DerivedTables
 from ringraft.archive.usage import UsageTables
@@ -16,4 +17,5 @@ TABLES: tuple[DerivedTables, ...] = (
     ProgressTables(),
     UsageTables(),
     CheckpointTable(),
+    FoldTables(),
 )

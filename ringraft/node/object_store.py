@@ -19,7 +19,7 @@ from ringraft.data.volumes import VolumeFiles
 from ringraft.duties import sealer
 from ringraft.duties.store_upkeep import ROUND_S, TASK_S, StoreUpkeep
 from ringraft.node.voter import Voter
-from ringraft.rescue.live import backup_frames
+from ringraft.rescue.live import Backups
 from ringraft.settings.tree import Settings
 
 CACHE_DIRECTORY = "backup-files"
@@ -67,9 +67,7 @@ def start_store(
         voter.duty_context,
         store,
         files=voter.replicator,
-        backup=lambda: backup_frames(
-            lambda: voter.replica.machine, voter.archive, identity.cluster_id or "", identity.node_id
-        ),
+        backup=Backups(lambda: voter.replica.machine, voter.archive, identity.cluster_id or "", identity.node_id).parts,
         settings=settings,
         cache=settings.node.data_dir.absolute() / CACHE_DIRECTORY,
     )

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.base.loops import Loops
+from ringraft.data.output_store import OUTPUT_FILE
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
@@ -127,6 +128,10 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
         return Snapshot(None, None, members, workers, gpus=_gpus(node), synced_bytes=synced, gauges=gauges)
     replica = node.voter.replica
     gauges["archive_backlog_items"] = float(len(node.voter.backlog))
+    gauges["archive_used_bytes"] = float(node.voter.archive.used_bytes)
+    gauges["archive_file_bytes"] = float(node.voter.archive.file_bytes)
+    with contextlib.suppress(OSError):
+        gauges["output_file_bytes"] = float((node.network.settings.node.data_dir / OUTPUT_FILE).stat().st_size)
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
@@ -142,6 +147,8 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges |= _sizes(node.voter.replicator, replica.machine.tables)
     store = node.voter.replicator.objects
     gauges["data_store_failing"] = float(store is not None and store.fault is not None)
+    if store is not None:
+        gauges["backup_uploaded_bytes"] = float(store.backup_uploaded_bytes)
     gauges["data_selfplay_paused"] = float(GAMES in work["paused_because"])
     gauges["local_adds"] = float(len(node.voter.local_adds))
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}

@@ -3,6 +3,9 @@
 The magic bytes are followed by frames of (kind, length, checksum, payload). Each checksum is chained to the previous
 one, so a changed, lost, repeated or moved frame is detected. The last frame has counts and a SHA-256 of all data. A
 stream without it is truncated.
+
+Format 1 has the archive's items. Format 2 has all its tables (``archive.blocks``), because the totals, results and
+lists of files cannot be derived from the items that are left after folding.
 """
 
 from __future__ import annotations
@@ -17,16 +20,18 @@ from zlib import crc32
 
 import msgpack
 
+from ringraft.archive.blocks import BadBlock, inflated, items_in
 from ringraft.archive.row import ArchiveRow
+from ringraft.data.objects.backups import LIST_MAGIC
 
-FORMAT_VERSION = 1
+ITEMS_FORMAT, FORMAT_VERSION = 1, 2
 MAGIC = b"ringback"
 FRAME = struct.Struct("<BII")
 """Kind, payload length, and the checksum of (kind, length, payload), chained to the previous frame's."""
 FRAME_HEAD = struct.Struct("<BI")
 END = struct.Struct("<QQQ32s")
 """Number of state chunks, their total size, number of archived items, and the SHA-256 of all earlier payloads."""
-KIND_HEAD, KIND_STATE, KIND_ARCHIVE, KIND_END = 1, 2, 3, 4
+KIND_HEAD, KIND_STATE, KIND_ARCHIVE, KIND_END, KIND_SCHEMA, KIND_BLOCK = 1, 2, 3, 4, 5, 6
 PAYLOAD_BYTES_MAX = 256 * 1024 * 1024
 """A frame that claims to be longer is damaged."""
 ROW_FIELDS = len(ArchiveRow._fields)
@@ -60,6 +65,10 @@ class Head:
     items: int
     has_archive: bool
 
+    def packed(self) -> bytes:
+        packed: bytes = msgpack.packb(asdict(self))
+        return packed
+
 
 @dataclass(frozen=True, slots=True)
 class VerifiedBackup:
@@ -83,7 +92,7 @@ class Writer:
 
     def head(self, head: Head) -> bytes:
         """Encode the magic bytes and the header."""
-        return MAGIC + self._frame(KIND_HEAD, msgpack.packb(asdict(head)))
+        return MAGIC + self._frame(KIND_HEAD, head.packed())
 
     def state(self, chunk: bytes) -> bytes:
         """Encode one chunk of the snapshot."""
@@ -95,6 +104,28 @@ class Writer:
         """Encode a batch of archived items."""
         self._rows += len(rows)
         return self._frame(KIND_ARCHIVE, msgpack.packb([list(row) for row in rows]))
+
+    def schema(self, packed: bytes) -> bytes:
+        """Encode the definitions of the archive's tables."""
+        return self._frame(KIND_SCHEMA, packed)
+
+    def block(self, content: bytes) -> bytes:
+        """Encode a block of one of the archive's tables."""
+        self._rows += items_in(content)
+        return self._frame(KIND_BLOCK, content)
+
+    def part(self, kind: int, sha256: bytes, content: bytes) -> bytes | None:
+        """Encode a part of a stored backup. Returns None if it is damaged."""
+        try:
+            payload = inflated(content) if kind == KIND_STATE else content
+        except BadBlock:
+            return None
+        if hashlib.sha256(payload).digest() != sha256:
+            return None
+        if kind == KIND_HEAD:
+            return MAGIC + self._frame(kind, payload)
+        encode = {KIND_STATE: self.state, KIND_BLOCK: self.block}.get(kind)
+        return self._frame(kind, payload) if encode is None else encode(payload)
 
     def end(self) -> bytes:
         """Encode the end frame."""
@@ -123,15 +154,18 @@ def check(path: Path) -> VerifiedBackup:
     return VerifiedBackup(head, chunks, state_bytes, archived, digest.hex(), offset)
 
 
+def payloads(path: Path, wanted: int) -> Iterator[bytes]:
+    """Yield the frames of one kind, verifying them. After BackupDamaged, discard the earlier ones too."""
+    return (payload for kind, payload, _ in _frames(path) if kind == wanted)
+
+
 def state_chunks(path: Path) -> Iterator[bytes]:
-    """Yield the snapshot's chunks, verifying them. After BackupDamaged, discard the earlier chunks too."""
-    for kind, payload, _ in _frames(path):
-        if kind == KIND_STATE:
-            yield payload
+    """Yield the snapshot's chunks, as ``payloads`` does."""
+    return payloads(path, KIND_STATE)
 
 
 def archived_rows(path: Path) -> Iterator[ArchiveRow]:
-    """Yield the archived items, verifying them. Raises BackupDamaged."""
+    """Yield the archived items of format 1, verifying them. Raises BackupDamaged."""
     for kind, payload, offset in _frames(path):
         if kind == KIND_ARCHIVE:
             for row in _unpacked(path, offset, payload):
@@ -143,18 +177,22 @@ def archived_rows(path: Path) -> Iterator[ArchiveRow]:
 def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
     """Yield (kind, payload, offset) of each frame, and verify the end frame."""
     with path.open("rb") as file:
-        if file.read(len(MAGIC)) != MAGIC:
+        if (magic := file.read(len(MAGIC))) == LIST_MAGIC:
+            raise BackupDamaged(path, 0, "this only lists the parts of a backup in a store, so give its s3:// address")
+        if magic != MAGIC:
             raise BackupDamaged(path, 0, "this is not a ringraft backup")
         digest, crc, kind, offset = hashlib.sha256(), 0, 0, len(MAGIC)
         chunks = size = rows = 0
         while kind != KIND_END:
             kind, payload, crc = _next_frame(path, file, offset, crc)
-            if (kind == KIND_HEAD) != (offset == len(MAGIC)) or not KIND_HEAD <= kind <= KIND_END:
+            if (kind == KIND_HEAD) != (offset == len(MAGIC)) or not KIND_HEAD <= kind <= KIND_BLOCK:
                 raise BackupDamaged(path, offset, f"a frame of kind {kind} is out of place")
             if kind == KIND_STATE:
                 chunks, size = chunks + 1, size + len(payload)
             elif kind == KIND_ARCHIVE:
                 rows += len(_unpacked(path, offset, payload))
+            elif kind == KIND_BLOCK:
+                rows += items_in(payload)
             if kind == KIND_END:
                 if payload != END.pack(chunks, size, rows, digest.digest()):
                     raise BackupDamaged(path, offset, "the data does not match its SHA-256")
@@ -199,9 +237,9 @@ def _head(path: Path, offset: int, payload: bytes) -> Head:
         raise BackupDamaged(path, offset, f"the header is not msgpack: {error}") from error
     if type(found) is not dict or type(found.get("format_version")) is not int:
         raise BackupDamaged(path, offset, "this is not the header of a backup")
-    if found["format_version"] != FORMAT_VERSION:
-        version = found["format_version"]
-        raise BackupDamaged(path, offset, f"the backup has format {version}, and this program reads {FORMAT_VERSION}")
+    if not ITEMS_FORMAT <= (version := found["format_version"]) <= FORMAT_VERSION:
+        detail = f"the backup has format {version}, and this program reads {ITEMS_FORMAT} to {FORMAT_VERSION}"
+        raise BackupDamaged(path, offset, detail)
     kinds = {"int": int, "str": str, "bool": bool}
     if set(found) != {field.name for field in fields(Head)} or any(
         type(found[field.name]) is not kinds[str(field.type)] for field in fields(Head)

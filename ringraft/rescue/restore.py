@@ -4,17 +4,28 @@ from __future__ import annotations
 
 import hashlib
 import secrets
+import sqlite3
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from ringraft.archive import blocks
 from ringraft.archive.store import ARCHIVE_FILE, fill
 from ringraft.base.approval import approve_restored
 from ringraft.base.cluster_id import base_of, full_id
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.rescue.backup import VerifiedBackup, archived_rows, check, state_chunks
+from ringraft.rescue.backup import (
+    ITEMS_FORMAT,
+    KIND_BLOCK,
+    KIND_SCHEMA,
+    VerifiedBackup,
+    archived_rows,
+    check,
+    payloads,
+    state_chunks,
+)
 from ringraft.rescue.generation import RescueRefused, start_generation, write_log
 from ringraft.state.commands import founding_id, refounded
 from ringraft.state.fields import CodecError
@@ -84,7 +95,7 @@ def restore(
         unfinished = Path(scratch) / "data"
         directory = DataDirectory.open(unfinished)
         write_log(unfinished, machine, term=max(1, verified.head.term))
-        archived = fill(unfinished / ARCHIVE_FILE, archived_rows(path))
+        archived = _restore_archive(path, verified, unfinished / ARCHIVE_FILE)
         directory.save(identity)
         directory.close()
         approve_restored(unfinished, [game.bundle.hex() for game in machine.tables.games.values()])
@@ -99,6 +110,15 @@ def restore(
         tuple(sorted(machine.tables.games)), tuple(sorted(machine.tables.pools)),
         tuple(sorted(machine.tables.receivers)),
     )  # fmt: skip
+
+
+def _restore_archive(path: Path, verified: VerifiedBackup, target: Path) -> int:
+    try:
+        if verified.head.format_version == ITEMS_FORMAT or not verified.head.has_archive:
+            return fill(target, archived_rows(path))
+        return blocks.restore(target, b"".join(payloads(path, KIND_SCHEMA)), payloads(path, KIND_BLOCK))
+    except (blocks.BadBlock, sqlite3.Error) as error:
+        raise RescueRefused(f"the archive in {path} cannot be restored: {error}") from error
 
 
 def _refuse_used(data_dir: Path) -> None:

@@ -303,6 +303,7 @@ class ArchiveRows(TypedDict):
     rows: list[list[str | int | None]]
     last: int
     is_whole: bool
+    totals: dict[str, list[list[str | int]]] | None
 
 
 class GroupRow(TypedDict):
@@ -380,6 +381,7 @@ class Found(TypedDict):
     total: int
     by_state: dict[str, int]
     searched_since: Time | None
+    folded_until: Time | None
 
 
 class FailureGroup(TypedDict):

@@ -348,6 +348,16 @@ class DataSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class ArchiveSettings:
+    """What each voter's archive of finished items keeps. These are stored in the log."""
+
+    fold_after_s: Annotated[float, Range(0, 100 * YEAR_S)]
+    fold_earlier_after_s: Annotated[float, Range(0, 100 * YEAR_S)]
+    retention_s: Annotated[float, Range(0, 100 * YEAR_S)]
+    bytes_max: Annotated[int, Range(MIB, 1 << 50)]
+
+
+@dataclass(frozen=True, slots=True)
 class BackupSettings:
     """Settings of the backups that the leader writes to the object store."""
 
@@ -479,6 +489,7 @@ class Settings:
     events: EventSettings
     notify: NotifySettings
     data: DataSettings
+    archive: ArchiveSettings
     backup: BackupSettings
     relay: RelaySettings
     tracing: TracingSettings

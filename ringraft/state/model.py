@@ -343,6 +343,11 @@ class Limits(Stored):
     """The states that are kept each time the distance from the newest training doubles."""
     listed_files_max: Annotated[int, Since(8)] = 1_000_000
     """The files of a dataset that the state lists. The leader seals older ones into volumes."""
+    archive_fold_after_ms: Annotated[int, Since(8)] = 86_400_000
+    """This and the next three are read by each voter's archive, and by no decider. An age of 0 means never."""
+    archive_fold_earlier_after_ms: Annotated[int, Since(8)] = 0
+    archive_retention_ms: Annotated[int, Since(8)] = 0
+    archive_bytes_max: Annotated[int, Since(8)] = 8 << 30
 
 
 @record

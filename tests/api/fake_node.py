@@ -235,6 +235,7 @@ class FakeArchive:
     """An archive that keeps finished items in a dictionary."""
 
     fault: str | None = None
+    used_bytes = 0
 
     def __init__(self) -> None:
         self.rows: dict[str, dict[str, Any]] = {}
@@ -242,9 +243,6 @@ class FakeArchive:
 
     async def page_of_bytes(self, after: int, limit: int, bytes_max: int) -> tuple[list[Any], int]:
         return [], after
-
-    async def newest_row(self) -> int:
-        return 0
 
     async def item(self, work_id: str) -> dict[str, Any] | None:
         return self.rows.get(work_id)
@@ -476,7 +474,7 @@ class FakeCluster:
                 Path(self.folder.name) / f"{node_id}.db", render_body=render_body, derived=archive_tables.TABLES
             )
             await node.real_archive.open()
-            node.archive.read = node.real_archive.read
+            node.archive.read, node.archive.snapshot = node.real_archive.read, node.real_archive.snapshot
             node.usage = Usage(
                 node.real_archive,
                 lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),

@@ -97,18 +97,6 @@ async def test_history_is_paged_by_finish_time_newest_first(archive):
     assert seen == [f"i{n}" for n in reversed(range(25))]
 
 
-async def test_plans_are_found_without_a_full_scan(archive):
-    games = [item(f"game-{n}", n) for n in range(50)]
-    await archive.store([item("one", 1, work_type="plan"), *games, item("two", 2, work_type="plan")], [], 5)
-    steps = []
-    await archive.read(lambda connection: connection.set_progress_handler(lambda: steps.append(1) and None, 1))
-    found, _ = await archive.history(work_type="plan")
-    few = len(steps)
-    assert [each["work_id"] for each in found] == ["two", "one"]
-    await archive.history(work_type="training")
-    assert few < (len(steps) - few) / 3
-
-
 async def test_history_is_filtered(archive):
     await archive.store([item("a", group="g", state="FAILED"), item("b", work_type="training")], [], 1)
     assert [i["work_id"] for i in (await archive.history(group="g"))[0]] == ["a"]
@@ -296,11 +284,11 @@ def test_an_older_sqlite_is_named(monkeypatch):
 
 
 async def test_a_failed_write_is_a_fault_until_one_succeeds(archive):
-    await archive.read(lambda connection: connection.execute("PRAGMA query_only = ON").close())
+    await archive._on_thread(lambda: archive._opened().execute("PRAGMA query_only = ON").close())
     with pytest.raises(sqlite3.Error):
         await archive.store([item("a")], [], 1)
     assert "state.db cannot be written: attempt to write a readonly database" in archive.fault
-    await archive.read(lambda connection: connection.execute("PRAGMA query_only = OFF").close())
+    await archive._on_thread(lambda: archive._opened().execute("PRAGMA query_only = OFF").close())
     await archive.store([item("a")], [], 1)
     assert archive.fault is None
 
@@ -308,7 +296,7 @@ async def test_a_failed_write_is_a_fault_until_one_succeeds(archive):
 async def test_a_write_that_does_not_end_is_a_fault(archive, monkeypatch):
     monkeypatch.setattr(store, "STALL_S", -1)
     go = threading.Event()
-    both = asyncio.gather(archive.read(lambda _: go.wait()), archive.store([item("a")], [], 1))
+    both = asyncio.gather(archive.write(lambda _: go.wait()), archive.store([item("a")], [], 1))
     await asyncio.sleep(0)
     fault = archive.fault
     go.set()

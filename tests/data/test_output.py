@@ -81,6 +81,15 @@ def test_the_oldest_output_is_deleted_beyond_the_limit_and_the_retention(open_st
     assert (tmp_path / "0.db").stat().st_size < 4.2 * 2**20
 
 
+def test_the_output_of_a_loops_games_makes_room_before_any_other(open_store):
+    store, data = open_store(bytes_max=1 << 20), bytes(60_000)
+    kept = ["mine", "loop-1.g1.train.0"]
+    for work_id in (*kept, *(f"loop-1.g1.play.{number}" for number in range(30))):
+        store.apply([(Update(work_id, 1, "w1", 0, Position(), Position(len(data)), data, [], ()), "at", time.time())])
+    left = [one.work_id for one in store.changes(0, 99)]
+    assert left[:2] == kept and left[-1] == "loop-1.g1.play.29" and 0 < store.used_bytes <= 0.75 * (1 << 20)
+
+
 def test_reading_an_unused_store_creates_no_file(open_store, tmp_path):
     store = open_store()
     store.evict()

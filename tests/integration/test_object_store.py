@@ -18,13 +18,16 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
+from bench.archive import fold
+from bench.archive import store as store_items
 from chaos.live import object_store
 from chaos.live.object_store import BUCKET, CREDENTIALS, FaultyProxy, find_weed, seaweedfs
+from ringraft.archive import blocks
 from ringraft.base.clock import SystemClock
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
-from ringraft.data.objects import trial, writer
-from ringraft.data.objects.bucket import Bucket
+from ringraft.data.objects import backups, trial, writer
+from ringraft.data.objects.bucket import Bucket, StoreFault
 from ringraft.data.objects.layout import file_key, folder_of, parts_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
@@ -33,7 +36,8 @@ from ringraft.duties import store_upkeep
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.sealer import Sealer
 from ringraft.problems.files import replication
-from ringraft.rescue.live import backup_frames
+from ringraft.rescue.backup import Writer, check
+from ringraft.rescue.live import Backups
 from ringraft.state.commands import Configure, Tick
 from ringraft.state.model import Command
 from ringraft.state.training import pages
@@ -409,7 +413,8 @@ class Leader:
         self.upkeep = node.store_upkeep = store_upkeep.StoreUpkeep(
             DutyContext(node.replica, node.consensus, self.store.clock, node.replicator.leads), self.store,
             files=node.replicator,
-            backup=lambda: backup_frames(lambda: node.replica.machine, None, "c", "n1"), cache=self.directory / "lists",
+            backup=Backups(lambda: node.replica.machine, node.real_archive, "c", "n1").parts,
+            cache=self.directory / "lists",
             settings=replace(node.settings, data=data, backup=replace(node.settings.backup, every_s=1e-6, keep=2)),
         )  # fmt: skip
         self.node, self.client = node, Client([node.url], token=fake_node.SECRET, timeout_s=60)
@@ -464,6 +469,69 @@ async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_
     await one.round()
     assert (await one.keys("files"), await one.keys("incoming")) == ([stranger], [])
     assert len(await one.keys("backups")) == 4
+
+
+async def restorable(one, directory):
+    """The number of archived items in each of the store's backups."""
+    found = []
+    for backup in (each for each in await backups.backups_in(one.store.bucket, one.folder) if each.size_bytes):
+        access = replace(one.store.bucket.access, prefix=f"{one.store.bucket.access.prefix}/{backup.key}")
+        await backups.download_newest(access, directory / "whole.backup", Writer(), lambda *_: None)
+        found.append(check(directory / "whole.backup").archived)
+    return found
+
+
+async def test_backups_share_their_parts_and_those_of_deleted_backups_go(leader, monkeypatch, tmp_path):
+    monkeypatch.setattr(blocks, "RANGE_BITS", 6)
+    one, uploaded = await leader(), []
+    for numbers in (range(1000), range(1000, 1010), range(1010, 1020)):
+        await store_items(one.node.real_archive, numbers)
+        await one.round()
+        uploaded.append(one.store.backup_uploaded_bytes)
+    assert uploaded[2] - uploaded[1] < uploaded[0] / 4
+    assert await restorable(one, tmp_path) == [1010, 1020]
+    bucket = one.store.bucket
+    lists = [await backups.read_parts(bucket, backup) for backup in await backups.backups_in(bucket, one.folder)]
+    assert await one.keys("parts") == sorted({part.key(one.folder) for parts in lists for part in parts})
+
+    shared = next(part for part in lists[0][::-1] if part in lists[1])
+    await bucket.write(shared.key(one.folder), b"damaged")
+    with pytest.raises(StoreFault, match=f"{shared.sha256.hex()} is damaged"):
+        await restorable(one, tmp_path)
+    for _ in range(2):
+        await one.round()
+    assert await restorable(one, tmp_path) == [1020, 1020]
+
+
+@pytest.mark.parametrize("fault", ["store", "election"])
+async def test_an_interrupted_backup_leaves_the_earlier_ones_whole(leader, monkeypatch, tmp_path, fault):
+    one = await leader()
+    await store_items(one.node.real_archive, range(20))
+    await one.round()
+    await fold(one.node.real_archive, 10)
+    write = one.store.bucket.write
+
+    async def interrupted(key, content, **more):
+        if fault == "store" and key.endswith(".backup"):
+            raise StoreFault("the connection broke")
+        if fault == "election" and "/parts/" in key:
+            one.cluster.lead("n1")
+        return await write(key, content, **more)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(one.store.bucket, "write", interrupted)
+        await one.upkeep.run()
+    assert await restorable(one, tmp_path) == [0, 20]
+    left_behind = await one.keys("parts")
+    one.upkeep._due_s.clear()
+    await one.round()
+    assert await restorable(one, tmp_path) == [20, 13]
+    monkeypatch.setattr(store_upkeep, "ABANDONED_S", 0.0)
+    for _ in range(2):
+        await one.round()
+    bucket = one.store.bucket
+    lists = [await backups.read_parts(bucket, backup) for backup in await backups.backups_in(bucket, one.folder)]
+    assert await one.keys("parts") == sorted({part.key(one.folder) for parts in lists for part in parts}) != left_behind
 
 
 async def test_expired_files_are_deleted_from_a_full_store(leader, endpoint):

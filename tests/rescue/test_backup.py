@@ -71,5 +71,5 @@ def test_frames_of_another_backup_are_refused(tmp_path: Path) -> None:
 def test_other_file_type_or_newer_format_is_refused_with_the_reason(tmp_path: Path) -> None:
     with pytest.raises(BackupDamaged, match="not a ringraft backup"):
         check(put(tmp_path, b"PK\x03\x04 something else"))
-    with pytest.raises(BackupDamaged, match="format 2, and this program reads 1"):
-        check(put(tmp_path, written(replace(HEAD, format_version=2))))
+    with pytest.raises(BackupDamaged, match="format 3, and this program reads 1 to 2"):
+        check(put(tmp_path, written(replace(HEAD, format_version=3))))

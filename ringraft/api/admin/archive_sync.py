@@ -1,7 +1,7 @@
 """Copies archived items from other voters to a voter that started from a snapshot.
 
 Such a voter never saw the finished items that were moved to the archive before the snapshot. It reads the other voters'
-archives once, until it has read a complete archive or all of them.
+archives once, until it has read a complete archive or all of them. The last page has the totals of folded items.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import base64
 import binascii
 import logging
 import sqlite3
+from functools import partial
 from typing import Final
 
 import aiohttp
@@ -17,6 +18,7 @@ import aiohttp
 from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.service import Service
+from ringraft.archive import folding
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
@@ -33,6 +35,8 @@ ARCHIVE_SYNC_DEADLINE_S: Final = 900.0
 PAGE_ROWS: Final = 500
 PAGE_BYTES: Final = 1024 * 1024
 """The size limit of the item bodies in one page. A page with a single item may exceed it."""
+ANSWER_BYTES_MAX: Final = 64 << 20
+"""The totals take about 400 kB for each loop of the last week, and 100 bytes for each generation."""
 
 
 class ArchiveSync:
@@ -61,19 +65,25 @@ class ArchiveSync:
                 unread.append(node_id)
         if others and not unread:
             await archive.filled()
+            self._positions.clear()
             log.info("finished copying archived items from the other voters action=archive_filled")
 
     async def _read(self, node_id: str) -> bool:
         """Copy one voter's archive. Returns whether that archive is complete."""
         while True:
             after = self._positions.get(node_id, 0)
-            response = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
+            response = await ask_voter(
+                self._service, node_id, "/work/archive", {"after": after}, bytes_max=ANSWER_BYTES_MAX
+            )
             rows, last = rows_of(response), response.get("last")
             if type(last) is not int or last < after:
                 raise PeerError(f"{node_id} returned an archive page with an invalid position")
             await self._service.node.archive.add(rows)
             self._positions[node_id] = last
             if last == after:
+                if (totals := response.get("totals")) is not None and not folding.is_well_formed(totals):
+                    raise PeerError(f"{node_id} returned malformed totals of folded items")
+                await self._service.node.archive.write(partial(folding.adopt, totals=totals))
                 return response.get("is_whole") is True
 
 
@@ -83,7 +93,8 @@ async def page(call: Call) -> ArchiveRows:
     after = call.query.get("after", 0)
     rows, last = await archive.page_of_bytes(after, PAGE_ROWS, PAGE_BYTES)
     items = [[*row[:-1], base64.b64encode(row.body).decode()] for row in rows]
-    return {"rows": items, "last": last, "is_whole": not archive.is_lacking}
+    totals = None if rows else await archive.read(folding.shared)
+    return {"rows": items, "last": last, "is_whole": not archive.is_lacking, "totals": totals}
 
 
 def rows_of(response: Json) -> list[ArchiveRow]:
@@ -104,7 +115,7 @@ def rows_of(response: Json) -> list[ArchiveRow]:
 def routes() -> list[Route]:
     return [
         Route("GET", "/work/archive", page, (Role.PEER,), "Read this voter's archive", "work", is_local=True,
-              answers=[Answer(200, "A page of rows and the position of the last one.", ArchiveRows)],
+              answers=[Answer(200, "A page of rows, or after the last one the totals.", ArchiveRows)],
               problems=("rate_limited",),
               query={"after": Field(Integer(0, 2**53), "The position of the last row already read.")}),
     ]  # fmt: skip

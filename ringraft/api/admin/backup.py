@@ -18,7 +18,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Choice, Field
 from ringraft.client.slow_links import SLICE_BYTES
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.rescue.live import backup_frames
+from ringraft.rescue.live import Backups
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ STALL_S = 30.0
 
 
 async def backup(call: Call) -> Reply | web.StreamResponse:
-    """Stream a backup: the state at one log index, followed by the items that were in the archive at that time."""
+    """Stream a backup: the state at one log index, followed by the archive as it was at that time."""
     service = call.service
     if not service.has_log:
         voter = next(iter(call.node.cluster_addresses), None)
@@ -93,7 +93,7 @@ async def _stream(call: Call) -> web.StreamResponse:
 def _frames(call: Call) -> AsyncGenerator[bytes, None]:
     node = call.node
     archive = node.archive if call.query.get("archive", True) else None
-    return backup_frames(lambda: node.replica.machine, archive, node.identity.cluster_id or "", call.service.node_id)
+    return Backups(lambda: node.replica.machine, archive, node.identity.cluster_id or "", call.service.node_id).frames()
 
 
 def routes() -> list[Route]:

@@ -20,7 +20,13 @@ class PeerError(Exception):
 
 
 async def ask_voter(
-    service: Service, node_id: str, path: str, query: dict[str, Any], sent: dict[str, Any] | None = None
+    service: Service,
+    node_id: str,
+    path: str,
+    query: dict[str, Any],
+    sent: dict[str, Any] | None = None,
+    *,
+    bytes_max: int = ANSWER_BYTES_MAX,
 ) -> dict[str, Any]:
     """Send ``GET path`` to a voter, or POST ``sent``. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
     url = service.node_url(node_id)
@@ -42,11 +48,11 @@ async def ask_voter(
             **service.node.channel.towards(node_id),
         ) as answer,
     ):
-        raw = b""
+        raw = bytearray()
         async for part in answer.content.iter_any():
             raw += part
-            if len(raw) > ANSWER_BYTES_MAX:
-                raise PeerError(f"{node_id} returned more than {ANSWER_BYTES_MAX} bytes")
+            if len(raw) > bytes_max:
+                raise PeerError(f"{node_id} returned more than {bytes_max} bytes")
     try:
         body = json.loads(raw)
     except (ValueError, RecursionError):

@@ -18,7 +18,8 @@ import msgspec
 from ringraft.api.server.query import PAGE_DEFAULT
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.work.output_sync import OUTPUT_SYNC
-from ringraft.api.work.routes import FILTERS
+from ringraft.api.work.routes import FILTERS, no_item
+from ringraft.archive.folding import folded
 from ringraft.archive.retired import bodies, newest_keys
 from ringraft.archive.row import item_of
 from ringraft.auth.principals import Role
@@ -32,11 +33,13 @@ from ringraft.data.comparison.rows import add_items
 from ringraft.data.comparison.table import FIXED, Builder, Table
 from ringraft.responses.parts import Json
 from ringraft.responses.work import Comparison
-from ringraft.state.model import FINAL, WorkState
+from ringraft.state.model import FINAL, LOOP_PREFIX, WorkState
 from ringraft.state.records import Item
 
 ROWS_MAX: Final = 50_000
-"""The most items in a table. Of a larger group, such as that of an endless loop, the newest are compared."""
+"""The most items in a table. Of a larger group the newest are compared."""
+LOOP_ROWS_MAX: Final = 5000
+"""The same for a loop, whose table changes all the time. It has room for the trainings of a month."""
 IDS_MAX: Final = 100
 """So many ids fit in a URL."""
 PAGE_BYTES_MAX: Final = 16 << 20
@@ -119,18 +122,43 @@ async def _keys(call: Call) -> tuple[list[str], object]:
     # The state is read first, so that an item that is retired meanwhile is found in the archive.
     recent, counts = indexes.groups.get(group, {}).copy(), indexes.group_counts.by_name.get(group)
     by_state = {} if counts is None else dict(counts.by_state)
-    archived = await call.node.archive.read(partial(newest_keys, group=group, limit=ROWS_MAX + 1))
-    keys = [*(key for key in reversed(archived) if key not in recent), *recent][-ROWS_MAX - 1 :]
-    version = (group, call.query.get("work_type"), keys, by_state, archived)
+    work_type, limit, own = _work_type(call), _rows_max(call) + 1, list[str]()
+
+    def select() -> Iterator[None]:
+        items = call.node.replica.machine.tables.items
+        for key in recent:
+            if (item := items.get(key)) is None or item.spec.new.work_type == work_type:
+                own.append(key)
+            yield
+
+    if work_type is not None:
+        await in_slices(select(), call.node.clock, SLICE_MS)
+    archived = await call.node.archive.read(partial(newest_keys, group=group, work_type=work_type, limit=limit))
+    keys = [*(key for key in reversed(archived) if key not in recent), *(own if work_type else recent)][-limit:]
+    version = (group, work_type, keys, by_state, archived)
     return keys, version if by_state.keys() <= FINAL else None
+
+
+def _work_type(call: Call) -> str | None:
+    asked: str | None = call.query.get("work_type")
+    return WORK_TYPE_ALIASES.get(asked or "", asked)
+
+
+def _rows_max(call: Call) -> int:
+    is_loop = call.query.get("group", "").startswith(LOOP_PREFIX)
+    return LOOP_ROWS_MAX if is_loop and call.query["group"] in call.node.replica.machine.tables.loops else ROWS_MAX
 
 
 async def _table(call: Call, keys: list[str]) -> tuple[Table, list[str]]:
     """The table, and a sentence for each way in which its rows are incomplete."""
     notes = []
-    if len(keys) > ROWS_MAX:
+    if len(keys) > (rows_max := _rows_max(call)):
         del keys[0]
-        notes.append(f"only the newest {ROWS_MAX:,} items of the group are compared")
+        notes.append(f"only the newest {rows_max:,} items of the group are compared")
+    elif "group" in call.query:
+        totals = await call.node.archive.read(partial(folded, group=call.query["group"]))
+        if count := sum(one.count for one in totals if _work_type(call) in (None, one.work_type)):
+            notes.append(f"{count:,} older items were folded into totals (archive.fold_after_s), and have no rows")
     if call.node.archive.is_lacking:
         notes.append(f"rows may be missing: {call.service.node_id} is still copying older items from other voters")
     builder, sync = Builder(len(keys), unsigned(call.query.get("sort", ""))), call.request.app[OUTPUT_SYNC]
@@ -146,7 +174,7 @@ async def _table(call: Call, keys: list[str]) -> tuple[Table, list[str]]:
     if not builder.table.work_ids:
         of_type = f" of the type {call.query['work_type']}" if "work_type" in call.query else ""
         where = f" in group {call.query['group']}" if "group" in call.query else " among these ids"
-        raise Problem("not_found", f"there are no items{of_type}{where}")
+        raise Problem("not_found", "; ".join([f"there are no items{of_type}{where}", *notes[:1]]))
     await in_slices(builder.finish(), call.node.clock, SLICE_MS)
     return builder.table, list(dict.fromkeys(notes))
 
@@ -168,8 +196,8 @@ async def _items(call: Call, keys: Sequence[str]) -> list[Item]:
         await in_slices(unpack(packed), call.node.clock, SLICE_MS)
         missing = missing[count:]
     if unknown := [work_id for work_id in query.get("ids", ()) if work_id.lower() not in found]:
-        raise Problem("not_found", f"there is no item {unknown[0]}")
-    group, work_type = query.get("group"), WORK_TYPE_ALIASES.get(query.get("work_type", ""), query.get("work_type"))
+        raise await no_item(call, unknown[0])
+    group, work_type = query.get("group"), _work_type(call)
     items = (found[key] for key in keys if key in found)
     return [one for one in items if group in (None, one.spec.new.group) and work_type in (None, one.spec.new.work_type)]
 

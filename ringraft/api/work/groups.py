@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections import Counter
+from functools import partial
 from itertools import islice
 
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.retired import retired_group
-from ringraft.archive.search import archived_item
 from ringraft.auth.principals import Role
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import NAME, Boolean, Field, Integer, String
 from ringraft.responses.parts import Page
 from ringraft.responses.work import GroupRow
 from ringraft.state.model import WorkState
-from ringraft.state.queue.storage.groups import ARRAY_ITEMS_MIN, Group, is_array
+from ringraft.state.queue.storage.groups import ARRAY_ITEMS_MIN, is_array
 from ringraft.state.view import PAGE_SCAN_MAX, rfc3339
 
 PAGE_DEFAULT, PAGE_MAX = 100, 1000
@@ -46,22 +45,21 @@ async def _view(call: Call, name: str) -> GroupRow | None:
     indexes = call.node.replica.machine.tables.indexes
     group, recent = indexes.group_counts.by_name.get(name), frozenset(indexes.groups.get(name, ()))
     by_state = Counter[str]({} if group is None else {str(state): count for state, count in group.by_state.items()})
-
-    def read(connection: sqlite3.Connection) -> Group | None:
-        retired = retired_group(connection, name, recent)
+    first = None if group is None else (group.work_type, group.created_wall_ms)
+    if call.node.archive is not None:
+        retired = await call.node.archive.read(partial(retired_group, group=name, recent=recent))
         by_state.update(retired.by_state)
-        return Group(name, archived_item(connection, retired.first_key)) if retired.first_key else None
-
-    oldest = None if call.node.archive is None else await call.node.archive.read(read)
-    if (first := oldest or group) is None:
+        first = retired.first or first
+    if first is None:
         return None
+    work_type, created_wall_ms = first
     return {
         "group": name,
-        "work_type": first.work_type,
+        "work_type": work_type,
         "total": by_state.total(),
         "by_state": {str(state): by_state[state] for state in WorkState if state in by_state},
-        "is_array": call.query.get("arrays", is_array(first.work_type, by_state.total())),
-        "created_at": rfc3339(first.created_wall_ms),
+        "is_array": call.query.get("arrays", is_array(work_type, by_state.total())),
+        "created_at": rfc3339(created_wall_ms),
     }
 
 
@@ -77,7 +75,7 @@ def routes() -> list[Route]:
             "GET", "/work/groups", groups, (Role.READER,), "List groups with their counts by state", "work",
             answers=[Answer(200, "A page, newest first.", Page[GroupRow])],
             query=query, consistency=Consistency.STALE, problems=("rate_limited",),
-            doc="Archived items are counted. A group with no other items is found only by `group`. "
+            doc="Archived and folded items are counted. A group with no other items is found only by `group`. "
                 "`work_type` is that of the group's first item. `is_array` is true for a group of two or more "
                 f"`{RUN_TYPE}` items, and for a group of {ARRAY_ITEMS_MIN} or more items of another type. "
                 "`POST /work/cancel` and `POST /work/retry` take a `group`.",

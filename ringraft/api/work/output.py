@@ -20,7 +20,7 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.stream_proxy import from_cluster
 from ringraft.api.work.output_sync import OUTPUT_SYNC
-from ringraft.api.work.routes import ITEM_ID, find_item
+from ringraft.api.work.routes import ITEM_ID, find_item, no_item
 from ringraft.api.work.worker_log import FOLLOW_S_MAX, TEXT_TYPE, local_log, worker_log
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -71,7 +71,7 @@ async def _attempts(call: Call) -> tuple[WorkItem, list[Attempt]]:
     """The item and its attempts, oldest first, as this voter knows them now."""
     sync, item = call.request.app[OUTPUT_SYNC], await find_item(call, call.params["id"])
     if item is None:
-        raise Problem("not_found", f"there is no item {call.params['id']}")
+        raise await no_item(call, call.params["id"])
     by_entry: dict[int, Attempt] = {}
 
     def attempt(token: int, node_id: str) -> Attempt:

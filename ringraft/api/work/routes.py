@@ -16,6 +16,7 @@ from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Hand
 from ringraft.api.server.verbs import Submission
 from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
 from ringraft.api.work.websocket import work_stream
+from ringraft.archive.folding import removed_until
 from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -43,6 +44,7 @@ from ringraft.responses.work import (
     WorkStatus,
 )
 from ringraft.state.model import WorkState
+from ringraft.state.times import rfc3339
 from ringraft.state.waiting.explain import capable_workers
 from ringraft.state.waiting.unmet_demand import unmet_demands
 
@@ -101,11 +103,23 @@ async def item(call: Call) -> WorkItem | Reply:
         return found
     elsewhere = None if call.is_forwarded else await _ask_voters(call, work_id)
     if elsewhere is None:
-        raise Problem(
-            "not_found",
-            f"there is no item {work_id} in the queue or in any reachable voter's archive",
-        )
+        raise await no_item(call, work_id, " in the queue or in any reachable voter's archive")
     return elsewhere
+
+
+async def no_item(call: Call, work_id: str, where: str = "") -> Problem:
+    """The error for an item that was not found. It says so if items like it have been removed from the archive."""
+    detail, archive = f"there is no item {work_id}{where}", call.node.archive
+    folded_ms, pruned_ms = await archive.read(partial(removed_until, work_id=work_id)) if archive else (None, None)
+    if folded_ms is not None:
+        detail += (
+            f"; its loop's self-play and match items that completed until {rfc3339(folded_ms)} were folded into "
+            "totals (archive.fold_after_s); their games and ratings are kept"
+        )
+    if pruned_ms is not None:
+        detail += f"; items that finished until {rfc3339(pruned_ms)} were deleted (archive.retention_s)"
+    times = {"folded_until": rfc3339(folded_ms), "deleted_until": rfc3339(pruned_ms)}
+    return Problem("not_found", detail, members={name: at for name, at in times.items() if at is not None})
 
 
 async def archived(call: Call, work_id: str) -> WorkItem | None:
@@ -227,7 +241,7 @@ async def why(call: Call) -> Why:
             "estimate_s": None,
         }
     if found is None:
-        raise Problem("not_found", f"there is no item {work_id} in the queue")
+        raise await no_item(call, work_id, " in the queue")
     return found
 
 

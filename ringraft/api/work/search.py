@@ -69,6 +69,7 @@ async def _search(call: Call) -> Found:
         "total": page.total,
         "by_state": _by_state(page.by_state),
         "searched_since": view.rfc3339(page.cut_wall_ms),
+        "folded_until": view.rfc3339(page.folded_wall_ms),
     }
 
 
@@ -155,8 +156,9 @@ def routes() -> list[Route]:
         Route("GET", "/work/search", Searches(), (Role.READER,), "Search unfinished and finished items", "work",
               doc="The order is: unfinished groups, leased items, waiting items, finished work; each newest "
                   "first. `total` counts rows. `by_state` counts the items that match all filters but `state`. "
-                  f"Without `group` or `error`, the newest {FINISHED_MAX:,} finished items are searched, and "
-                  "`searched_since` is set if there are older ones. "
+                  f"Without `group` or `error`, a search may cover only the newest {FINISHED_MAX:,} finished items; "
+                  "`searched_since` is then set. `folded_until` is set if items of loops that finished until then "
+                  "were folded. They have no rows, and only a search by group, type and state counts them. "
                   "`summary` is the command or config of the item, or of one item of the group.",
               answers=[Answer(200, "A page of rows.", Found)], query=SEARCH_QUERY, problems=("rate_limited",),
               consistency=Consistency.STALE),

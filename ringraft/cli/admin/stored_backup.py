@@ -30,12 +30,13 @@ async def local_backup(
     from ringraft.data.objects.access import BadAccess, access_of
     from ringraft.data.objects.backups import download_newest
     from ringraft.data.objects.bucket import CREDENTIALS_FIX, StoreFault
+    from ringraft.rescue.backup import Writer
 
     path = scratch / "cluster.backup"
     try:
         access = access_of(source, aws_variables(), endpoint, region, credentials_file)
         with transfer_bar("downloading the backup") as progress:
-            url, others = await download_newest(access, path, progress)
+            url, others = await download_newest(access, path, Writer(), progress)
     except (BadAccess, StoreFault) as fault:
         used = "this shell's AWS_ variables" if credentials_file is None else f"the key in {credentials_file}"
         raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None

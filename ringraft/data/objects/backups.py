@@ -1,26 +1,73 @@
-"""The backups in the store, each with the list of the files that it refers to."""
+"""The backups in the store, each with the list of the files that it refers to.
+
+A backup is a list of *parts*, which it shares with the earlier backups of its folder as far as they are equal. The list
+is written last, so a backup that is interrupted does not exist. A part's key has the name of the backup that uploaded
+it, so one that is uploaded again never meets the deletion of its earlier copy. Earlier releases stored a backup as one
+file, under the key that now has the list.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Callable, Iterable
+import zlib
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple, Protocol
+
+import msgspec
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.data.objects.access import Access
-from ringraft.data.objects.bucket import Bucket, StoreFault
+from ringraft.data.objects.bucket import Bucket, NoSuchKey, StoreFault
 from ringraft.data.objects.layout import FOLDER, family_of
 
 TIME: Final = "%Y%m%dT%H%M%S.%fZ"
 KEY: Final = re.compile(r"(?:\A|/)([0-9a-f]{12}-[0-9a-f]{12})/backups/(\d{8}T\d{6}\.\d{6}Z)\.(backup|files)\Z")
 HASH_BYTES: Final = 32
 HASHES_AT_ONCE: Final = 4096
+LIST_MAGIC: Final = b"ringlist"
+PART_KEY: Final = re.compile(r"/parts/(\d{8}T\d{6}\.\d{6}Z)-[0-9a-f]{64}\Z")
+PARTS_AT_ONCE: Final = 8
+"""Parts that a restore downloads side by side."""
+DELETED_AT_ONCE: Final = 1000
+
+
+class Part(NamedTuple):
+    """A part of a backup that is being written."""
+
+    kind: int
+    sha256: bytes
+    content: bytes | None
+    """May be None if the store has the part."""
+
+
+class StoredPart(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """An entry of a backup's list."""
+
+    kind: int
+    sha256: bytes
+    size_bytes: int
+    uploaded_by: str
+
+    def key(self, folder: str) -> str:
+        return f"{folder}/parts/{self.uploaded_by}-{self.sha256.hex()}"
+
+
+class Joiner(Protocol):
+    """Turns the parts of a backup into its file (``rescue.backup.Writer``)."""
+
+    def part(self, kind: int, sha256: bytes, content: bytes) -> bytes | None: ...
+
+    def end(self) -> bytes: ...
+
+
+class DamagedList(StoreFault):
+    """A backup's list of parts cannot be decoded."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -58,13 +105,105 @@ async def backups_in(bucket: Bucket, folder: str) -> list[Backup]:
     return sorted(Backup(name, folder, size) for name, size in sizes.items())
 
 
-async def write_files(bucket: Bucket, backup: Backup, files: Iterable[str]) -> None:
-    """Write the list of the files that a backup refers to: their hashes, 32 bytes each."""
+async def read_parts(bucket: Bucket, backup: Backup) -> list[StoredPart] | None:
+    """A backup's list of parts. None if the backup is one file."""
+    if await bucket.read_range(backup.key, 0, len(LIST_MAGIC)) != LIST_MAGIC:
+        return None
+    packed = await bucket.read(backup.key) or b""
+    try:
+        return await asyncio.to_thread(_decode_list, packed)
+    except (zlib.error, msgspec.DecodeError) as error:
+        raise DamagedList(f"{backup.key} is damaged ({error}); delete it from the store, or use another") from None
+
+
+def _decode_list(packed: bytes) -> list[StoredPart]:
+    return msgspec.msgpack.decode(zlib.decompress(packed[len(LIST_MAGIC) :]), type=list[StoredPart])
+
+
+class PartStore:
+    """Writes and deletes the parts of backups, for one term of a leader."""
+
+    def __init__(self, bucket: Bucket) -> None:
+        self._bucket = bucket
+        self._unlisted: list[StoredPart] = []
+        """Parts that were uploaded for backups which then failed. The next backup goes on from there."""
+        self._lists: dict[Backup, frozenset[StoredPart]] = {}
+        self._parts: dict[StoredPart, StoredPart] = {}
+        """The lists share their equal entries."""
+        self.stored: dict[bytes, StoredPart] = {}
+        """The parts that the backup which is being written need not upload."""
+
+    async def _parts_of(self, backup: Backup) -> frozenset[StoredPart]:
+        if backup not in self._lists:
+            listed = await read_parts(self._bucket, backup) or ()
+            self._lists[backup] = frozenset(self._parts.setdefault(part, part) for part in listed)
+        return self._lists[backup]
+
+    async def begin(self, folder: str, earlier: Sequence[Backup]) -> None:
+        """Find the parts of the ``earlier`` backups that the store really has."""
+        sizes = {one.key: one.size_bytes async for one in self._bucket.objects(f"{folder}/parts")}
+        known = set(self._unlisted)
+        for backup in earlier:
+            with contextlib.suppress(DamagedList):
+                known |= await self._parts_of(backup)
+            await asyncio.sleep(0)
+        self.stored = {part.sha256: part for part in known if sizes.get(part.key(folder)) == part.size_bytes}
+
+    async def add(self, backup: Backup, part: Part) -> tuple[StoredPart, int]:
+        """Upload a part, unless it is stored. Returns its entry and the bytes uploaded."""
+        if (known := self.stored.get(part.sha256)) is not None and known.kind == part.kind:
+            return known, 0
+        assert part.content is not None
+        new = StoredPart(part.kind, part.sha256, len(part.content), backup.name)
+        await self._bucket.write(new.key(backup.folder), part.content)
+        self.stored[part.sha256] = new
+        self._unlisted.append(new)
+        return new, new.size_bytes
+
+    async def commit(self, backup: Backup, parts: Sequence[StoredPart]) -> int:
+        """Write the list that makes the backup exist, and return its size."""
+        packed = LIST_MAGIC + await asyncio.to_thread(lambda: zlib.compress(msgspec.msgpack.encode(parts)))
+        await self._bucket.write(backup.key, packed)
+        self._unlisted, self.stored = [], {}
+        return len(packed)
+
+    async def delete(self, folder: str, old: Sequence[Backup], kept: Sequence[Backup], abandoned: Backup) -> None:
+        """Delete the ``old`` backups of a folder, and their parts that none of its ``kept`` backups has.
+
+        Parts of no backup go too if they are older than ``abandoned``. Until then a deposed leader may list them.
+        """
+        freed: set[StoredPart] = set()
+        for backup in (one for one in old if one.size_bytes):
+            with contextlib.suppress(DamagedList, NoSuchKey):
+                freed |= await self._parts_of(backup)
+        await self._bucket.delete([one.key for one in old])
+        await self._bucket.delete([one.files_key for one in old])
+        needed: set[StoredPart] = set()
+        for backup in kept:
+            needed |= await self._parts_of(backup)
+            await asyncio.sleep(0)
+        needed_keys, freed_keys = ({part.key(folder) for part in parts} for parts in (needed, freed - needed))
+        garbage = [
+            one.key
+            async for one in self._bucket.objects(f"{folder}/parts")
+            if one.key not in needed_keys
+            and (name := PART_KEY.search(one.key)) is not None
+            and (one.key in freed_keys or name[1] < abandoned.name)
+        ]
+        for first in range(0, len(garbage), DELETED_AT_ONCE):
+            await self._bucket.delete(garbage[first : first + DELETED_AT_ONCE])
+        self._lists = {one: parts for one, parts in self._lists.items() if one.folder != folder or one in kept}
+        self._parts = {part: part for part in set().union(*self._lists.values())}
+
+
+async def write_files(bucket: Bucket, backup: Backup, files: Iterable[str]) -> int:
+    """Write the list of the files that a backup refers to: their hashes, 32 bytes each. Returns its size."""
     left, packed = iter(files), bytearray()
     while some := "".join(islice(left, HASHES_AT_ONCE)):
         packed += bytes.fromhex(some)
         await asyncio.sleep(0)
     await bucket.write(backup.files_key, bytes(packed))
+    return len(packed)
 
 
 async def read_files(bucket: Bucket, backup: Backup, cache: Path) -> AsyncIterator[list[str]]:
@@ -97,7 +236,9 @@ def prune_cache(cache: Path, kept: Iterable[Backup]) -> None:
             path.unlink(missing_ok=True)
 
 
-async def download_newest(access: Access, to: Path, progress: Callable[[int, int], None]) -> tuple[str, list[str]]:
+async def download_newest(
+    access: Access, to: Path, joiner: Joiner, progress: Callable[[int, int], None]
+) -> tuple[str, list[str]]:
     """Download the newest backup under a store's prefix or in one cluster's folder, or the backup that is named.
 
     Returns its URL, and those of the newest backups of the cluster's relatives. Raises StoreFault, OSError.
@@ -117,7 +258,28 @@ async def download_newest(access: Access, to: Path, progress: Callable[[int, int
     if len({family_of(one.folder) for one in newest}) > 1:
         raise StoreFault(f"{access.url} has backups of several clusters; give one of these: {', '.join(urls)}")
     with await asyncio.to_thread(to.open, "wb") as file:
-        async for chunk in bucket.chunks(newest[0].key):
+        async for chunk, done_bytes, total_bytes in _file_of(bucket, newest[0], joiner):
             await asyncio.to_thread(file.write, chunk)
-            progress(file.tell(), newest[0].size_bytes)
+            progress(done_bytes, total_bytes)
     return urls[0], urls[1:]
+
+
+async def _file_of(bucket: Bucket, backup: Backup, joiner: Joiner) -> AsyncIterator[tuple[bytes, int, int]]:
+    """Yield a backup's file in pieces, each with the bytes that are downloaded and that are to be."""
+    parts, done_bytes = await read_parts(bucket, backup), 0
+    if parts is None:
+        async for chunk in bucket.chunks(backup.key):
+            yield chunk, (done_bytes := done_bytes + len(chunk)), backup.size_bytes
+        return
+    total_bytes = sum(part.size_bytes for part in parts)
+    for first in range(0, len(parts), PARTS_AT_ONCE):
+        some = parts[first : first + PARTS_AT_ONCE]
+        reads = (bucket.read(part.key(backup.folder)) for part in some)
+        for part, content in zip(some, await asyncio.gather(*reads, return_exceptions=True), strict=True):
+            if isinstance(content, BaseException):
+                raise content
+            if content is None or (frame := joiner.part(part.kind, part.sha256, content)) is None:
+                fault = f"{part.key(backup.folder)} is {'missing' if content is None else 'damaged'}"
+                raise StoreFault(f"{backup.key} cannot be restored: {fault}; name an earlier backup of that folder")
+            yield frame, (done_bytes := done_bytes + part.size_bytes), total_bytes
+    yield joiner.end(), total_bytes, total_bytes

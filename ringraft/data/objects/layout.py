@@ -5,7 +5,8 @@
     FOLDER/files/ab/abcd….used      written when the file is uploaded again; holds its new name, if it got one
     FOLDER/files/ab/abcd….checkpoint    marks a checkpoint's file, which may be deleted before it expires
     FOLDER/incoming/                uploads that are not committed yet
-    FOLDER/backups/TIME.backup      a backup; TIME.files beside it lists the files that it refers to
+    FOLDER/backups/TIME.backup      the list of a backup's parts; TIME.files lists the files that it refers to
+    FOLDER/parts/TIME-abcd…         a part of that backup, and of any later ones
     FOLDER/probe-NODE               written by each voter to test the store, like FOLDER/trial-NODE/
     probe-versions                  the version of a deleted object, while the bucket keeps versions
 

@@ -93,6 +93,7 @@ class ObjectStore:
         self.indexes: dict[str, Index] = {}
         """By folder. Empty unless this voter leads."""
         self.last_backup: StoredBackup | None = None
+        self.backup_uploaded_bytes = 0
         self.unmoved = 0
         """The files on this voter's disk that are not known to be in the store."""
 

@@ -35,7 +35,7 @@ NAME_CHARS_MAX: Final = 255
 
 
 class ProgressTables:
-    """One row for each completed self-play item, and one for each trained model."""
+    """One row for each completed self-play item until it is folded, and one for each trained model."""
 
     def opened(self, connection: sqlite3.Connection) -> None:
         connection.executescript(SCHEMA)
@@ -137,5 +137,9 @@ def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
 
 def games_by_minute(connection: sqlite3.Connection, config: str, since_wall_ms: int) -> dict[int, int]:
     """Self-play games of a variant, by the Unix minute in which their item ended."""
-    sql = "SELECT at_wall_ms / 60000, SUM(games) FROM played WHERE at_wall_ms >= ? AND config = ? GROUP BY 1"
-    return dict(connection.execute(sql, (since_wall_ms, config)).fetchall())
+    sql = (
+        "SELECT minute, SUM(games) FROM (SELECT at_wall_ms / 60000 AS minute, config, games FROM played "
+        "WHERE at_wall_ms >= :since UNION ALL SELECT * FROM folded_games WHERE minute >= :since / 60000) "
+        "WHERE config = :config GROUP BY 1"
+    )
+    return dict(connection.execute(sql, {"since": since_wall_ms, "config": config}).fetchall())

@@ -108,6 +108,8 @@ export function view({ comparison, found, types, plans }, { params }) {
       pager(params, PAGE_SIZE, found.total),
     ),
     cut && h("p.muted", cut),
+    found.folded_until &&
+      h("p.muted", `Loops' games that finished until ${dateTime(found.folded_until)} are folded into totals, and not listed.`),
     selection.size > 0 && selectionBar(),
   ];
 }

@@ -76,7 +76,7 @@ async def test_the_archive_keeps_the_newer_row_of_an_item(cluster: FakeCluster) 
     await archive.add([row])
     await archive.add([row._replace(state="FAILED", finished_wall_ms=row.finished_wall_ms - 1)])
     assert (await archive.history())[0][0]["state"] == "CANCELLED"
-    (kept,), _ = await archive.page(0, 10, 10)
+    (kept,), _ = await archive.page_of_bytes(0, 10, 10)
     assert kept == row
 
 

@@ -14,7 +14,9 @@ from ringraft.state.queue.decision import Decision, EntryContext, RecordId, deci
 LIMIT_MAX = 1 << 50
 """Upper bound of every limit, so that sums of a few stay below 2**53."""
 
-ZERO_DISABLES = frozenset({"preempt_margin"})
+ZERO_DISABLES = frozenset(
+    {"archive_fold_after_ms", "archive_fold_earlier_after_ms", "archive_retention_ms", "preempt_margin"}
+)
 """Limits for which 0 means disabled."""
 
 CONFIGURED_SINCE = 5
