@@ -9,6 +9,7 @@ env:
   # KATAGO_SOURCE: /opt/KataGo            # a copy of KataGo's repository that the workers have
 
 # Sized for one CPU core. size and network are fixed by the first training: change them under a new name=.
+# With games_from=, a larger network learns from the games of a running loop.
 params:
   size: 7
   network: b2c16

@@ -3,6 +3,11 @@ state=$1 files=$2 total_rows=$3 out=$4 metrics=$5 size=$6 network=$7 per_row=$8 
 run() { .venv/bin/python "KataGo/python/$1" "${@:2}"; }
 too_little_data() { echo '{"model": null}'; exit; }
 
+# train.py would ignore -model-kind, and go on with the network of its checkpoint.
+trained=$(cat "$state/network" 2>/dev/null || echo "$network")
+[ "$trained" = "$network" ] || { echo "this run trains $trained; start $network under a new name= with games_from=" >&2; exit 1; }
+echo "$network" >"$state/network"
+
 # A training is one epoch, as long as the new rows allow, because train.py sleeps for 5 seconds before each epoch.
 old_rows=$(cat "$state/rows" 2>/dev/null || echo 0)
 ((old_rows <= total_rows)) || old_rows=0 # The state comes from another run.

@@ -81,13 +81,13 @@ def result(game, script, *arguments):
     return json.loads(output(game, script, *arguments).splitlines()[-1])
 
 
-def train(game, files, total_rows):
+def train(game, files, total_rows, network="b2c16"):
     """One training with batches of 8 and 3 samples for each row, in a directory as clean as an item's."""
     for name in ("shuffled", "scratch", "out"):
         shutil.rmtree(game / name, ignore_errors=True)
     for name in ("state", "out"):
         (game / name).mkdir(exist_ok=True)
-    return result(game, "train.sh", "state", files, total_rows, "out", "metrics", 5, "b2c16", 3, 8, 1)
+    return result(game, "train.sh", "state", files, total_rows, "out", "metrics", 5, network, 3, 8, 1)
 
 
 @pytest.fixture
@@ -131,6 +131,13 @@ def test_a_training_is_as_long_as_the_new_rows_in_its_window_allow(trainer):
     """The rows of a training that had too few count for the next. Fewer rows than before mean an imported state."""
     samples = [train(trainer, "window", total).get("samples") for total in (5000, 5010, 5040, 50)]
     assert samples == [300, None, 120, 150]
+
+
+def test_a_state_is_not_continued_under_the_name_of_another_network(trainer, capfd):
+    train(trainer, "window", 100, "b4c32")
+    with pytest.raises(subprocess.CalledProcessError):
+        train(trainer, "window", 200, "b6c96")
+    assert "this run trains b4c32" in capfd.readouterr().err
 
 
 @pytest.mark.long
