@@ -17,6 +17,7 @@ from chaos.sim.clients import Client, LockHolder, Submitter, Worker
 from chaos.sim.disk import SimDisk
 from chaos.sim.election_monitor import ElectionMonitor
 from chaos.sim.faults import Faults
+from chaos.sim.history_operator import has_history_operator, history_command
 from chaos.sim.loop import SIMULATOR_LOOP, Event, EventQueue, NodeLoop
 from chaos.sim.monitors import DurabilityObserver, InvariantViolated, Lease, Monitors
 from chaos.sim.net import Calls, LinkConditions, Network
@@ -34,6 +35,8 @@ from ringraft.state.commands import LiftQuarantine
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 
+HISTORY_COMMANDS = 4
+"""The commands of ``history_operator`` at each step."""
 QUIESCE_S = 60.0
 """The time after healing within which the queue must drain and all nodes must agree."""
 SETTLE_S = 5.0
@@ -144,6 +147,7 @@ class World:
         self._replication_monitor = ReplicationMonitor(self)
         self._election_monitor = ElectionMonitor(self)
         self._clients = self._make_clients()
+        self._history_rng = self._rng("history")
 
     def _rng(self, name: str) -> random.Random:
         return random.Random(f"{self.plan.seed} {name}")
@@ -211,6 +215,10 @@ class World:
         for fault in leader.process.replica.machine.tables.faults.values():
             if fault.since_wall_ms is not None:
                 send_admin_command(leader, partial(_submit, LiftQuarantine(fault.work_type, fault.class_key)))
+        if has_history_operator(self.plan) and self.is_submitting:
+            for _ in range(HISTORY_COMMANDS):
+                op = history_command(self._history_rng, leader.process.replica.machine.tables)
+                send_admin_command(leader, partial(_submit, op))
         if has_unreliable_workers(self.plan) and self.is_submitting:
             for op in operator_commands(self.plan, leader.process.replica.machine.tables):
                 send_admin_command(leader, partial(_submit, op))

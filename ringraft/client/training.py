@@ -97,5 +97,9 @@ class Models(Subject):
         return await self._get(f"/models/{part(config)}")
 
     async def promote(self, config: str, model: str | None, *, key: str | None = None) -> training.Promoted:
-        """Make a model the best one, without evaluating it. With None there is no best model."""
+        """Make a model (a SHA-256, or ``NAME@N``) the best one, unevaluated. With None there is no best model."""
         return await self._write("/models", {"config": config, "model": model}, key)
+
+    async def named(self, name: str, *, config: str | None = None) -> training.NamedModel:
+        """The model that ``NAME@N`` or ``GAME@N`` stands for: generation N of an experiment, or of a game's own."""
+        return await self._get("/training/generation", name=name, config=config)

@@ -107,7 +107,7 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
         for item in page:
             yield from _of_item(item)
             if (window := _window_of(tables, item)) is not None:
-                trainings.setdefault(datasets.key_of(item.spec.new), []).append(window)
+                trainings.setdefault(datasets.source_of(tables, datasets.key_of(item.spec.new)), []).append(window)
         after_seq = page[-1].spec.seq
         yield NOTHING
     for key in list(tables.datasets):
@@ -171,11 +171,12 @@ def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Itera
 
 
 def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
-    """The window sizes of a dataset's training campaigns, and of its newest training."""
+    """The window sizes of a dataset's training campaigns and of its newest training, also with ``games_from``."""
     names = tables.indexes.rules.get(dataset.key.partition(datasets.SEPARATOR)[0], ())
     orders = (tables.campaigns[name].order for name in names)
-    sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) == dataset.key}
-    return sizes | ({dataset.window} if dataset.window else set())
+    keys = {dataset.key, *datasets.trainers_on(tables, dataset.key)}
+    sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) in keys}
+    return sizes | {size for key in keys if (size := tables.datasets[key].window)}
 
 
 def _of_records(tables: Tables) -> Iterator[Reference]:

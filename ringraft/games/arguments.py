@@ -33,11 +33,31 @@ PARAMS_MAX: Final = 256
 POPULATION_MAX: Final = 64
 """Maximum candidates in one generation of a CMA-ES search."""
 PLAYERS: Final = Field(Integer(2, PLAYERS_MAX), "The number of players; the game's default when left out.", refers=True)
-PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Overrides of the game's default parameters.", refers=True)
+PARAMS: Final = Field(
+    Map(Anything(), PARAMS_MAX),
+    "Overrides of the game's default parameters, which `GET /games/{name}` lists.",
+    refers=True,
+)
 CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `ringraft data put FILE` prints it")
 """A file, by the SHA-256 of its content."""
 ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$")
 """An agent of any game: a model, or one of the game's named agents."""
+UNNAMED: Final = "-"
+"""Stands for a variant's own games and models. No experiment can have this name."""
+BEST: Final = "best"
+TRAINING_NAME: Final = "(?:-|[A-Za-z0-9][A-Za-z0-9._-]*(?::[A-Za-z0-9][A-Za-z0-9._-]*)?)"
+GENERATION_NAME: Final = f"{TRAINING_NAME}@[0-9]{{1,9}}"
+"""Patterns. Requests may name a model in this way, and ``api.server.model_names`` replaces that by its hash."""
+TRAINING: Final = String(256, 1, f"^{TRAINING_NAME}$", "an experiment's name, or - for the training without one")
+GENERATION: Final = String(256, 1, f"^{GENERATION_NAME}$", "a generation, as in baseline@40")
+NAMED_MODEL: Final = String(
+    256, 1, f"^(?:[0-9a-f]{{64}}|{BEST}|{GENERATION_NAME})$", "a model: its whole SHA-256, NAME@GENERATION or best"
+)
+NAMED_AGENT: Final = String(
+    256, 1, f"^(?:[A-Za-z0-9][A-Za-z0-9._-]*|{GENERATION_NAME})(?:@[1-9][0-9]{{0,5}})?$", "an agent or a model"
+)
+MODEL_FIELDS: Final = ("model", "candidate", "opponent", "opponents", "agents", "seats")
+"""The fields of a config or a request that name models."""
 
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(

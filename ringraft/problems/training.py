@@ -15,7 +15,7 @@ from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, window_of
+from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
 from ringraft.state.training.health import GamesUse, health_of
@@ -66,8 +66,8 @@ class Training:
 
     @property
     def game(self) -> str:
-        """Its dataset as the commands of ``ringraft dataset`` take it."""
-        return self.key.replace(SEPARATOR, " --name ")
+        """The dataset of its games, as the commands of ``ringraft dataset`` take it."""
+        return source_of(self.tables, self.key).replace(SEPARATOR, " --name ")
 
     @property
     def version(self) -> int:
@@ -145,7 +145,7 @@ def _diverged(training: Training) -> Problem | None:
 
 
 def _bad_file(training: Training) -> Problem | None:
-    excluded = {one.selection.file for one in rules_of(training.tables, training.key)}
+    excluded = {one.selection.file for one in rules_of(training.tables, source_of(training.tables, training.key))}
     if not training.health.suspects or (found := training.health.suspects[-1]).sha256 in excluded:
         return None
     cause = f"{found.work_id} may have failed on {found.name}, the file {found.sha256.hex()}"

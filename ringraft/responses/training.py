@@ -25,6 +25,11 @@ class RollbackRow(TypedDict):
     keep_games: bool
 
 
+class ForkPoint(TypedDict):
+    config: str
+    generation: int
+
+
 class Branches(TypedDict, total=False):
     generation: int | None
     """That of the best model."""
@@ -32,6 +37,11 @@ class Branches(TypedDict, total=False):
     abandoned: list[GenerationRange]
     kept_states: list[int]
     rollbacks: list[RollbackRow]
+    forked_from: ForkPoint | None
+    forks: list[ForkPoint]
+    """Each fork, with the generation that it began with."""
+    games_from: str | None
+    """The variant or experiment whose games it trains on."""
 
 
 class Models(Branches):
@@ -88,6 +98,8 @@ class Totals(TypedDict):
 
 
 class DatasetRow(Totals):
+    games_from: str | None
+    """The dataset whose games it trains on. Its totals, window and exclusions are then that one's."""
     dataset: str
     config: str
     name: str | None
@@ -244,6 +256,12 @@ class Imported(TypedDict):
 class DatasetDeleted(TypedDict):
     status: Literal["deleting", "deleted"]
     dataset: str
+
+
+class NamedModel(TypedDict):
+    config: str
+    generation: int
+    model: str
 
 
 class GameAdded(TypedDict):
@@ -438,6 +456,10 @@ class LoopFigures(Report, Outcome, total=False):
     files: int
     campaigns: list[str]
     is_held_back: bool
+    games_from: str | None
+    """The experiment whose games it trains on, as it was given."""
+    forked_from: str | None
+    """Its ``from``."""
 
 
 class LoopReport(LoopFigures):

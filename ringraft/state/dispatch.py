@@ -30,6 +30,7 @@ from ringraft.state.queue.decision import Decision, EntryContext
 from ringraft.state.schedules import decide as schedule
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide import (
+    branch,
     campaign,
     choice,
     dataset,
@@ -48,7 +49,7 @@ Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, voter),
-    *(campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion),
+    *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion),
     *(pool, schedule, notice, volume),
 )
 """The modules that have functions marked ``@decides``."""

@@ -14,7 +14,7 @@ from ringraft.responses.scheduling import (
 from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import idle_because
-from ringraft.state.training.datasets import key_of, size_of, window_of
+from ringraft.state.training.datasets import key_of, size_of, source_of, window_of
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
 from ringraft.training.ratings.statistics import Sprt, Tally
 
@@ -67,7 +67,7 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
 def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignTraining | None:
     if order.games is None:
         return None
-    dataset = tables.datasets.get(key_of(order))
+    dataset = tables.datasets.get(source_of(tables, key_of(order)))
     rule: CampaignTraining = {
         "min_games": order.games,
         "cooldown_s": seconds(order.cooldown_ms),

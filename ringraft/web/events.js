@@ -85,6 +85,11 @@ const SENTENCES = {
           ]
         : [game(d.config), " no longer has a best model"],
   ],
+  MODEL_FORKED: ["blue", (d) => [game(d.config), ` was forked from generation ${d.generation} of `, game(d.parent)]],
+  GAMES_FROM_CHANGED: [
+    "blue",
+    (d) => [game(d.config), d.games_from ? [" trains on the games of ", game(d.games_from)] : " plays its own games"],
+  ],
   FILE_PINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was pinned${by(d)}`],
   FILE_UNPINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was unpinned`],
   LOOP_STARTED: ["blue", (d) => [loop(d), " started to train ", game(d.name ? `${d.config}:${d.name}` : d.config)]],

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from chaos.sim import world
 from chaos.sim.batch import SeedSpec, quiet, simulate
+from chaos.sim.history_operator import history_command
 from tests.breadth import sampled
 
 
@@ -40,3 +42,14 @@ def test_dense_faults_cause_no_violation(seed: int) -> None:
     result = simulate(SeedSpec(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
     assert len(result.plan.faults) > 15
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"
+
+
+@pytest.mark.parametrize("seed", sampled(range(14, 200, 20), usual=[14]))
+def test_forks_and_restores_among_faults_cause_no_violation(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = []
+    monkeypatch.setattr(
+        world, "history_command", lambda rng, tables: seen.append(tables) or history_command(rng, tables)
+    )
+    result = simulate(SeedSpec(seed, 20.0, 3))
+    assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --nodes 3 --timeline"
+    assert any(one.forked_from for one in seen[-1].ancestries.values()) and seen[-1].game_histories

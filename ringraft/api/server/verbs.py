@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from ringraft.api.server import game_catalog, item_warnings, run_items, strictjson
+from ringraft.api.server import game_catalog, item_warnings, model_names, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched
@@ -44,6 +44,7 @@ from ringraft.state.commands import (
 )
 from ringraft.state.model import Key, Limits, NewItem
 from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.trace import traced_request
@@ -261,6 +262,7 @@ class Submission:
         if fold and (not body.keys() <= self._item_fields or "config" not in body):
             config = self._merged_config(body, config)
         config, key = game_catalog.with_players(self.tables(), config)
+        config = self.with_models(body, config, key, pointer, faults)
         if find("strict"):
             found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
@@ -316,6 +318,14 @@ class Submission:
             window=window,
         )
 
+    def with_models(self, body: Body, config: Body, variant: str, pointer: str, faults: list[Fault]) -> Body:
+        """The config of a game's item, with hashes in place of the names of models."""
+        is_stage = variant and WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) in STAGE_TYPES
+        if not (is_stage and model_names.has_names(config)) or (tables := self.tables()) is None:
+            return config
+        key = joined(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
+        return model_names.resolved(tables, config, key, faults, f"{pointer}/config", is_open=True)
+
     def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
         waits = later or bool(body.get("depends_on") or body.get("not_before"))
@@ -324,9 +334,10 @@ class Submission:
     def _warnings(self, body: Body) -> list[str]:
         """The warnings about one added item."""
         config = body.get("config") or {}
-        faults = self._warning_faults(
-            body, config if body.keys() <= self._item_fields else self._merged_config(body, config)
-        )
+        config = config if body.keys() <= self._item_fields else self._merged_config(body, config)
+        if model_names.has_names(config):
+            config = self.with_models(body, config, game_catalog.with_players(self.tables(), config)[1], "", [])
+        faults = self._warning_faults(body, config)
         return [*map(item_warnings.as_text, faults)] if faults else []
 
     def _added(self, value: Added, machine: Machine, body: Body) -> Added:

@@ -93,13 +93,14 @@ def why_no_windows(tables: Tables) -> str | None:
     return f"upgrade the workers {', '.join(older[:NAMES_SHOWN])} first" if older else None
 
 
-def _row(dataset: DatasetRecord) -> DatasetRow:
+def _row(tables: Tables, dataset: DatasetRecord) -> DatasetRow:
     variant, _, experiment = dataset.key.partition(SEPARATOR)
     return {
         "dataset": dataset.key,
         "config": variant,
         "name": experiment or None,
-        **totals_view(Totals(*dataset.totals)),
+        "games_from": dataset.games_from or None,
+        **totals_view(Totals(*datasets.games_of(tables, dataset.key).totals)),
     }
 
 
@@ -111,7 +112,7 @@ def _before(tables: Tables, dataset: DatasetRecord, volumes: Iterator[VolumeReco
 def _view(
     tables: Tables, dataset: DatasetRecord, size: WindowSize | None, excluded: Totals, uncounted: Totals
 ) -> Dataset:
-    size = size or dataset.window or datasets.default_size(tables)
+    size, games = size or dataset.window or datasets.default_size(tables), datasets.games_of(tables, dataset.key)
     best, lineage = tables.configs.get(dataset.key), tables.lineages.get(dataset.key)
     state: TrainerState = {
         "files": [sha256.hex() for sha256 in dataset.state],
@@ -122,16 +123,16 @@ def _view(
         "generation": generations.ancestry_of(tables, dataset.key).state_of or None,
     }
     return {
-        **_row(dataset),
-        "window": window_view(datasets.window_of(tables, dataset, size)),
+        **_row(tables, dataset),
+        "window": window_view(datasets.window_of(tables, games, size)),
         "window_size": {"games": size[0], "items": size[1], "files": size[2]},
-        "unlisted": totals_view(_before(tables, dataset, volumes_of(tables, dataset))),
+        "unlisted": totals_view(_before(tables, games, volumes_of(tables, games))),
         "expired": totals_view(
-            _before(tables, dataset, (one for one in volumes_of(tables, dataset) if not one.is_expired))
+            _before(tables, games, (one for one in volumes_of(tables, games) if not one.is_expired))
         ),
         "uncounted": totals_view(uncounted),
         "excluded": totals_view(excluded),
-        "exclusions": exclusions.rules_view(tables, rules_of(tables, dataset.key)),
+        "exclusions": exclusions.rules_view(tables, rules_of(tables, games.key)),
         "model": best.model.hex() if best is not None and best.model else None,
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
         "state": state if dataset.state else None,
@@ -141,14 +142,13 @@ def _view(
 
 async def list_datasets(call: Call) -> Items[DatasetRow]:
     tables = call.node.replica.machine.tables
-    return {"items": [_row(tables.datasets[key]) for key in sorted(tables.datasets)]}
+    return {"items": [_row(tables, tables.datasets[key]) for key in sorted(tables.datasets)]}
 
 
 async def show(call: Call) -> Dataset:
-    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
-    (excluded,), uncounted = await exclusions.count(
-        call, dataset, filter_of(tables, dataset), wait_s=older_games.SHOW_S
-    )
+    tables = call.node.replica.machine.tables
+    games = datasets.games_of(tables, dataset_of(call).key)
+    (excluded,), uncounted = await exclusions.count(call, games, filter_of(tables, games), wait_s=older_games.SHOW_S)
     return _view(call.node.replica.machine.tables, dataset_of(call), window_size(call.query), excluded, uncounted)
 
 
@@ -164,7 +164,8 @@ async def states(call: Call) -> StatesInUse:
 
 async def items(call: Call) -> DatasetItems:
     """Return a page of a dataset's items, oldest first. Workers of every release read their windows here."""
-    tables, dataset = call.node.replica.machine.tables, dataset_of(call)
+    tables = call.node.replica.machine.tables
+    dataset = datasets.games_of(tables, dataset_of(call).key)
     if call.query.get("born", dataset.born) != dataset.born:
         raise Problem("not_found", f"the dataset {dataset.key} that had this window was deleted")
     rows: list[PlayedItem] = []

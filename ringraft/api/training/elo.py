@@ -10,7 +10,7 @@ import re
 import sqlite3
 from typing import Final
 
-from ringraft.api.server import game_catalog
+from ringraft.api.server import game_catalog, model_names
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -203,7 +203,12 @@ async def record(call: Call) -> ResultRecorded:
 
     They are stored as one item that is COMPLETED from the start, so that every voter archives it.
     """
-    games = _summary(call.body, game_catalog.of_config(call.node.replica.machine.tables, call.body))
+    tables, faults = call.node.replica.machine.tables, list[Fault]()
+    game = game_catalog.of_config(tables, call.body)
+    body = model_names.resolved(tables, call.body, game.variant(call.body), faults, is_open=True, takes_best=False)
+    if faults:
+        raise problem_from_faults(faults)
+    games = _summary(body, game)
     ensure_key(call, Forwarded.of(call))
     named = call.body.get("result_id")
     name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"

@@ -178,6 +178,8 @@ async def change(call: Call) -> shown.ExclusionChanged:
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)
     if dataset.key not in tables.datasets:
         raise Problem("not_found", f"{dataset.key} has no games; `ringraft dataset list` shows the datasets")
+    if dataset.games_from:
+        raise Problem("conflict", f"{dataset.key} trains on the games of {dataset.games_from}: {verb.name} them there")
     selection, name = await _selection(call, dataset, body)
     op: ExcludeGames | IncludeGames = IncludeGames(dataset.key, selection, call.principal.name)
     if verb.name == "exclude":

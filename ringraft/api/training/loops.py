@@ -15,7 +15,7 @@ import msgpack
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import plans
+from ringraft.api.training import branches, plans
 from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
@@ -25,11 +25,13 @@ from ringraft.games.arguments import GAMES_MAX
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
+from ringraft.state.model import LOOP_PREFIX, Command
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CampaignOrder, EndlessOrder, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, CampaignOrder, EndlessOrder, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
+from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import game_of
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.history.loops import always_listed, best_of, first_fields, loop_view, settings_of
@@ -39,9 +41,9 @@ from ringraft.training.planners.game import Game
 from ringraft.worker.task import ArgumentError
 
 KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
-FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
+FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
-NAMED = {"id": Field(ID, "The loop's id, or its experiment's name.", required=True)}
+NAMED = {"id": Field(ID, "The loop's id or the start of it, or its experiment's name.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
@@ -54,6 +56,8 @@ CHANGE = Object(
 )
 CHANGES = Checker(Object(CHANGEABLE))
 IDS_SHOWN = 5
+PREFIX_DIGITS_MIN = 3
+"""A shorter start of an id is likely a slip, and could cancel the wrong loop."""
 WINDOWS = ("window", "window_games")
 
 
@@ -70,24 +74,37 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         if why := why_no_windows(tables):
             if config.get("endless") or loop.needs_dataset(config):
-                wanted = (
-                    f"name, endless, window_games, num_games above {GAMES_MAX} and a window above {loop.WINDOW_MAX}"
-                )
+                wanted = f"name, endless, from, games_from, window_games, num_games above {GAMES_MAX} "
+                f"and a window above {loop.WINDOW_MAX}"
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await super()._first_op(call, name, config)
-        key = joined(Game.of(config).description.variant(config), config.get("name", ""))
-        trained = await newest_generation(call, key)
-        config = dict(sorted((config | {"first_generation": trained + 1}).items()))
-        if not config.get("endless"):
-            return await super()._first_op(call, name, config)
-        config["promoted"] = best_of(tables, key)
-        return StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
+        key = _key_of(config)
+        fork, best = branches.fork_of(tables, key, config) if "from" in config else (None, best_of(tables, key))
+        trained = await newest_generation(call, key) if fork is None else fork.generation
+        config = config | {"first_generation": trained + 1}
+        if fork is not None and not (config.get("endless") or "name" in config):
+            config["model"] = best  # A built-in game's loop would start from nothing.
+        config, op = dict(sorted(config.items())), None
+        if config.get("endless"):
+            config["promoted"] = best
+            op = StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
+        first = op or await super()._first_op(call, name, config)
+        if name not in tables.loops:  # Otherwise the request is a repeat.
+            await (commit(call, Command(fork)) if fork else branches.set_source(call, key, name, config))
+        return first
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
         names, kind = (
             (endless.UNUSED, "an endless loop") if config.get("endless") else (endless.OWN, "a loop with an end")
         )
-        return super()._warnings(call, config) + [f"{one} has no effect on {kind}" for one in names if one in call.body]
+        idle = [f"{one} has no effect on {kind}" for one in names if one in call.body]
+        if config.get("games_from"):
+            idle += [f"{one} has no effect with games_from" for one in endless.OF_SELFPLAY if one in call.body]
+        branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
+        return super()._warnings(call, config) + idle + branched
+
+    def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
+        return tuple(one for one in STAGES if one != GAMES or not config.get("games_from"))
 
     async def control(self, call: Call) -> LoopChanged:
         """Pause, resume or cancel a loop."""
@@ -116,6 +133,8 @@ class Loops(plans.Plans):
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
         config = loop.changed(unpacked_map(record.settings), changes)
         order = None if record.order is None else _order(call, name, config)
+        if "games_from" in call.body and record.state not in (DONE, CANCELLED):
+            await branches.set_source(call, record.key, name, config)
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order)
         changed: LoopChanged = await commit(call, call.command(verb, op), verb)
@@ -176,18 +195,27 @@ class Loops(plans.Plans):
         return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None)
 
 
+def _key_of(config: Mapping[str, Any]) -> str:
+    return joined(Game.of(config).description.variant(config), config.get("name", ""))
+
+
 def _id_of(tables: Tables, given: str) -> str:
-    """An experiment's name stands for its unfinished loop, or else its newest. Raises Problem if it is ambiguous."""
+    """The loop that an id, its start or an experiment's name stands for. Raises Problem if it is ambiguous.
+
+    A name stands for its unfinished loop, or else its newest.
+    """
     given = given.lower()
-    named = [one for one in tables.loops.values() if one.experiment.lower() == given]
-    if given in tables.loops or not named:
+    if given in tables.loops:
         return given
-    named.sort(key=lambda one: (one.created_wall_ms, one.loop_id))
+    records = sorted(tables.loops.values(), key=lambda one: (one.created_wall_ms, one.loop_id))
+    named = [one for one in records if one.experiment.lower() == given]
     found = [one for one in named if not one.has_ended] or list({one.key: one for one in named}.values())
+    if not named and len(digits := given.removeprefix(LOOP_PREFIX)) >= PREFIX_DIGITS_MIN:
+        found = [one for one in records if one.loop_id.startswith(LOOP_PREFIX + digits)]
     if len(found) > 1:
         ids = ", ".join(f"{one.loop_id} ({one.class_key})" for one in found[-IDS_SHOWN:])
-        raise Problem("not_found", f"{len(found)} loops have the name {given}; give an id: {ids}")
-    return found[0].loop_id
+        raise Problem("not_found", f"{given} stands for {len(found)} loops; give a whole id: {ids}")
+    return found[0].loop_id if found else given
 
 
 def _order(call: Call, name: str, config: Body) -> EndlessOrder:
@@ -228,7 +256,7 @@ def routes() -> list[Route]:
                      body=CHANGE if example else Object(NAMED), body_example={"id": name, **example})  # fmt: skip
 
     return [
-        *plans.routes_of(served, KIND, problems=("conflict", "upgrading")),
+        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading")),
         route("pause", "Pause a loop", "None of its items starts. Those that run go on, and count."),
         route("resume", "Resume a loop",
               "A failed loop repeats the work that failed, with the newest version of its game."),

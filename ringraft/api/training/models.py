@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
+from ringraft.api.server import model_names
 from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -11,16 +12,16 @@ from ringraft.api.training import variants
 from ringraft.api.training.dataset_names import NAMES_SHOWN
 from ringraft.api.training.datasets import why_no_windows
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem
-from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
-from ringraft.games.arguments import CONTENT
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import NAME, Checker, Fault, Field, Nullable, Object
+from ringraft.games.arguments import CONTENT, NAMED_MODEL
 from ringraft.responses.parts import Items
 from ringraft.responses.training import EarlierModel, Models, Promoted
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, default_size, newest_files
+from ringraft.state.training.datasets import SEPARATOR, default_size, games_of, newest_files
 from ringraft.state.view import rfc3339
 from ringraft.training.history.generations import branches_view
 
@@ -28,7 +29,11 @@ CHOICE = Object(
     {
         "config": Field(NAME, variants.WHAT, required=True),
         "model": Field(
-            Nullable(CONTENT), "The SHA-256 of the model file; null clears the promoted model.", required=True
+            Nullable(NAMED_MODEL),
+            "The SHA-256 of the model file, or `NAME@N`; null clears the promoted model.",
+            required=True,
+            refers=True,
+            always_valid=Nullable(CONTENT),
         ),
     }
 )
@@ -48,6 +53,12 @@ async def promote(call: Call) -> Promoted:
         # The game may have been added a moment ago.
         await at_leader(call, Consistency.LINEARIZABLE)
         call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
+    if model_names.has_names(call.body):
+        await at_leader(call)
+        faults: list[Fault] = []
+        call.body = model_names.resolved(call.node.replica.machine.tables, call.body, call.body["config"], faults)
+        if faults:
+            raise problem_from_faults(faults)
     return cast(Promoted, await commit_verb(call, PROMOTE))
 
 
@@ -85,7 +96,8 @@ async def model(call: Call) -> Models:
     found = tables.configs.get(name) or ConfigRecord(name)
     earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)
-    files = newest_files(tables, dataset, default_size(tables)) if dataset else [file.hex() for file in found.files]
+    games = games_of(tables, name)
+    files = newest_files(tables, games, default_size(tables)) if dataset else [file.hex() for file in found.files]
     trained = tables.lineages[name].models if name in tables.lineages else ()
     has_dataset = dataset is not None and why_no_windows(tables) is None
     return {

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog
+from ringraft.api.server import game_catalog, model_names
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import at_leader, commit, ensure_key
@@ -45,6 +45,7 @@ from ringraft.state.commands import Op
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import with_game
 from ringraft.training import catalog
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
@@ -99,7 +100,7 @@ class Plans:
 
         The item's id is derived from the idempotency key, so a retry finds the same run.
         """
-        if self._needs_leader(call.body):
+        if self._needs_leader(call.body) or model_names.has_names(call.body):
             await at_leader(call)
         body = await self._request(call)
         name_of_game = body.get("board_type", self._kind.default_game or "")
@@ -127,6 +128,13 @@ class Plans:
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
+        faults: list[Fault] = []
+        key = joined(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
+        # A worker's own executor may have agents of any name.
+        is_open = game.source == catalog.EXECUTOR and "model" not in body
+        body = model_names.resolved(tables, dict(body), key, faults, is_open=is_open)
+        if faults:
+            raise problem_from_faults(faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         if faults := game_catalog.faults_of(game, body, self._kind.work_types) + _as_params(game, config):
             raise problem_from_faults(faults)
@@ -138,10 +146,14 @@ class Plans:
             raise Problem("invalid_field", str(fault)) from None
         return dict(sorted(config.items()))
 
+    def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
+        """The work types of the items that this run adds."""
+        return self._kind.work_types
+
     def _shapes(self, call: Call, config: Mapping[str, Any]) -> list[ShapeKey]:
         """Return what a worker must offer to run the steps of this run, and each of its stages."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
-        stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
+        stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
         step = plan_item("it", "it", {})
         items = (call.service.submission.new_item(one, call.principal, "", []) for one in (step, *stages))
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]

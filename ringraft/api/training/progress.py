@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 
+from ringraft.api.server import model_names
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import variants
@@ -13,8 +14,10 @@ from ringraft.archive.usage import SPAN_MAX_S
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
+from ringraft.games.arguments import GENERATION
 from ringraft.responses.parts import Items
 from ringraft.responses.ratings import ActiveConfig, Progress
+from ringraft.responses.training import NamedModel
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history import overview
@@ -67,12 +70,28 @@ async def progress(call: Call) -> Progress:
     return overview.progress_view(node.replica.machine.tables, key, line, verdict, played, now_ms)
 
 
+async def generation(call: Call) -> NamedModel:
+    tables = call.node.replica.machine.tables
+    variant = variants.model_key(tables, call.query["config"]).partition(SEPARATOR)[0] if "config" in call.query else ""
+    try:
+        key, number, model = model_names.generation(tables, call.query["name"], variant)
+    except model_names.UnknownModel as error:
+        raise Problem("not_found", str(error)) from None
+    return {"config": key, "generation": number, "model": model}
+
+
 def routes() -> list[Route]:
     return [
         Route("GET", "/training/configs", configs, (Role.READER,), "List variants with games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               answers=[Answer(200, "Variants and experiments with models first, then the most recently active.",
                               Items[ActiveConfig])]),
+        Route("GET", "/training/generation", generation, (Role.READER,), "Get the model of a generation", "training",
+              problems=("not_found",), consistency=Consistency.LINEARIZABLE,
+              query={"name": Field(GENERATION, "`NAME@N`, `GAME@N` or `GAME:NAME@N`.", required=True),
+                     "config": Field(NAME, "The game or variant whose experiment `NAME` is. Default: any.")},
+              answers=[Answer(200, "Its variant or experiment, and the SHA-256 of its model.", NamedModel)],
+              doc="Such a name also stands for the hash in requests that start, add or promote something."),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. Their origins are as in "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, item_warnings, run_items
+from ringraft.api.server import game_catalog, item_warnings, model_names, run_items
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -146,6 +146,9 @@ class Campaigns:
             needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, tables, "")
         stop = find("stop") or {}
         faults: list[Fault] = []
+        if tables is not None and work_type in STAGES:
+            model_names.refuse_best(tables, config, key, faults, "/config")
+        config = self._submission.with_models(body, config, key, "", faults)
         packed = self._submission.packed(config, "/config", faults)
         unit, units_max = _unit_field(work_type, find("unit"), find("item_units"), config, faults)
         if faults:

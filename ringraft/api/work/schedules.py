@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
+from ringraft.api.server import model_names
 from ringraft.api.server.bodies import item_object
 from ringraft.api.server.leader import commit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -28,6 +29,7 @@ from ringraft.state.model import Limits
 from ringraft.state.records import ScheduleOrder, ScheduleRecord
 from ringraft.state.schedules.decide import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
 from ringraft.state.schedules.decide import page as page_of
+from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339, seconds, unpacked
 
 CRON_CHARS_MAX = 200
@@ -90,6 +92,9 @@ class Schedules:
         """Create a schedule."""
         body, faults = call.body, list[Fault]()
         item = self._submission.new_item(body["item"], call.principal, "/item", faults)
+        if item.work_type in STAGE_TYPES:
+            config, tables = body["item"].get("config") or {}, call.node.replica.machine.tables
+            model_names.refuse_best(tables, config, item.class_key, faults, "/item/config")
         if faults:
             raise problem_from_faults(faults)
         every_s, cron = body.get("every_s"), body.get("cron", "")

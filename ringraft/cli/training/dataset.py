@@ -87,6 +87,7 @@ def _print_dataset(found: Answer) -> None:
     print_fields(
         [
             ("dataset", found["dataset"]),
+            *([("games", f"those of {found['games_from']}")] if found.get("games_from") else []),
             ("window", f"the newest whole items that hold {' and '.join(least)}"),
             ("best model", found["model"] or "none"),
             ("trainer's state", f"{size(state['bytes'])}, saved {ago(state['saved_at'])}" if state else "none"),

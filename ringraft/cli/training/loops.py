@@ -55,6 +55,8 @@ def _generations(report: Report, between: str = "/") -> str:
 
 def _advance(report: Report) -> tuple[int, int | None, str]:
     activity = ACTIVITIES.get(report.get("step", "play"))
+    if activity == "self-play" and report.get("games_from"):
+        activity = f"waiting for games of {report['games_from']}"
     text = f"generation {_newest(report) + 1}: {activity}" if activity else "final match"
     return _finished(report), report.get("generations"), text
 
@@ -146,7 +148,9 @@ KIND = plans.Kind(
     "main keys are board_type, generations (default 3) and three numbers of games: num_games of self-play per "
     "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
     "(200). endless=true keeps every slot busy until you cancel the loop. name=NAME makes it an experiment with its "
-    "own games and models. gate=false promotes every model that can play. docs/training.md lists all keys.",
+    "own games and models, and from=NAME@N forks it from that generation of another. With games_from=NAME it plays no "
+    "games, and trains on those of another. gate=false promotes every model that can play. docs/training.md lists "
+    "all keys.",
     "board_type=hex5 generations=4 --wait",
     _advance,
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
@@ -170,7 +174,8 @@ commands.write("resume", Loops.resume, "Continue a paused or failed loop, with i
     "set",
     help=with_examples(
         "Change the settings of a loop.\n\nThe keys are those of start, except board_type, num_players, name, endless, "
-        "model and seed. New params are merged into the loop's. Items that exist keep their settings.",
+        "from, model and seed. games_from=null lets the loop play its own games. New params are merged into the "
+        "loop's. Items that exist keep their settings.",
         f"loop set {EXAMPLE_ID} window_games=1000000 'params={{\"visits\": 600}}'",
     ),
 )

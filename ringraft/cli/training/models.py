@@ -93,17 +93,19 @@ Commands(Models, model).read("show", Models.get, "Show the best model of one gam
 
 
 @model.command()
-@click.argument("name", metavar="GAME|SHA256", shell_complete=completion.configs)
+@click.argument("name", metavar="GAME|NAME@N|SHA256", shell_complete=completion.configs)
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", help="The directory to put it in.")
 @cluster_command
 async def download(target: Target, name: str, to: Path) -> None:
     """Download a model's file or directory, and print its path.
 
-    A game, a variant or GAME:EXPERIMENT stands for its best model. A hash may be shortened to 8 characters.
+    A game, a variant or GAME:EXPERIMENT stands for its best model, and GAME@N or EXPERIMENT@N for generation N. A hash
+    may be shortened to 8 characters.
 
     \b
     Examples:
       ringraft model download hex8 --to best
+      ringraft model download hex8@40
     """
     from ringraft.cli.training.model_files import get_model
 
@@ -115,6 +117,8 @@ async def download(target: Target, name: str, to: Path) -> None:
 
 async def _named(client: Client, name: str) -> str:
     """The model that a game's name or an abbreviated hash stands for. Raises CommandFailed, ClientError."""
+    if "@" in name:
+        return (await Models(client).named(name))["model"]
     if PREFIX.fullmatch(name.lower()) and not await if_found(Models(client).get(name)):
         return await _expanded(client, name)
     found = await Models(client).get(name)
@@ -132,7 +136,7 @@ async def _expanded(client: Client, prefix: str) -> str:
 
 @model.command()
 @click.argument("config", shell_complete=completion.configs)
-@click.argument("sha256", metavar="SHA256|PATH|none")
+@click.argument("sha256", metavar="SHA256|NAME@N|PATH|none")
 @cluster_command
 async def promote(target: Target, config: str, sha256: str) -> None:
     """Make a model the best one, without evaluating it.
@@ -147,6 +151,8 @@ async def promote(target: Target, config: str, sha256: str) -> None:
     is_path = sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256)
     if not is_path and PREFIX.fullmatch(sha256.lower()):
         sha256 = await _expanded(target.client, sha256)
+    elif not is_path and "@" in sha256:
+        sha256 = (await Models(target.client).named(sha256, config=config))["model"]
     if is_path:
         from ringraft.cli.training.model_files import put_model
 

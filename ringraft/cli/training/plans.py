@@ -231,7 +231,7 @@ def agent_cell(name: str) -> Cell:
 GAUNTLET = Kind(
     Gauntlets, "gauntlet", "Test a candidate model against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The main keys are board_type, "
-    "candidate and opponents. An agent is a model's SHA-256, random or mcts-N.",
+    "candidate and opponents. An agent is a model's SHA-256, NAME@GENERATION, best, random or mcts-N.",
     "board_type=hex8 candidate=mcts-64 --wait",
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
     {"CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
@@ -242,7 +242,8 @@ GAUNTLET = Kind(
 gauntlet = group_of(GAUNTLET)
 tournament = group_of(Kind(
     Tournaments, "tournament", "Play several agents against each other.",
-    "The main keys are agents, board_type and format. An agent is a model's SHA-256, random or mcts-N.",
+    "The main keys are agents, board_type and format. An agent is a model's SHA-256, NAME@GENERATION, best, "
+    "random or mcts-N.",
     "'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
     {"FORMAT": "format", "MATCHES#": _fraction("played", "matches")},

@@ -42,7 +42,7 @@ from ringraft.state.queue.scheduling.policy import (
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import generations, loops
-from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, with_window
+from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, source_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, ConfigRecord, TallyRecord, TrainingTables
 
@@ -90,6 +90,8 @@ def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyR
         return 0
     if campaign.target is not None:
         left = max(0, campaign.target - tally.done - tally.open)
+    if order.games is None and _plays_none(tables, order):
+        return 0
     if order.games is None:
         return _lead_left(tables, order, tally) if order.loop else left
     if tally.open or tally.fresh < order.games or _waits_for_gate(tables, order):
@@ -97,6 +99,11 @@ def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyR
     if tally.minted_log_ms is not None and tables.log_ms < tally.minted_log_ms + order.cooldown_ms:
         return 0
     return 1 if left is None else min(1, left)
+
+
+def _plays_none(tables: TrainingTables, order: CampaignOrder) -> bool:
+    """Whether this is the self-play of a training that takes its games from another."""
+    return order.work_type == "selfplay" and source_of(tables, key := key_of(order)) != key
 
 
 def _lead_left(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord) -> int | None:
@@ -113,7 +120,8 @@ def _lead_left(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord)
 
 def is_held_back(tables: TrainingTables, order: CampaignOrder) -> bool:
     """Whether an endless loop's self-play waits for the next training to begin."""
-    return _fills_slots(order) and _lead_left(tables, order, tables.tallies[loops.campaign_id(order)]) == 0
+    plays = _fills_slots(order) and not _plays_none(tables, order)
+    return plays and _lead_left(tables, order, tables.tallies[loops.campaign_id(order)]) == 0
 
 
 def _waits_for_gate(tables: TrainingTables, order: CampaignOrder) -> bool:
@@ -270,13 +278,15 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
     if is_quarantined(tables, class_of(order)):
         message = f"{order.work_type}/{order.class_key} is in quarantine"
         return f"{message} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"
+    if _plays_none(tables, order):
+        return f"{key_of(order)} plays no games, because it trains on those of {source_of(tables, key_of(order))}"
     why = unsatisfiable_because(tables, shape_of(tables, order))
     if why is not None:
         return why
     if is_held_back(tables, order):
         return "its loop's lead_games are played or being played, and it waits for the next training"
     if order.games is not None and not tally.open and tally.fresh < order.games:
-        return f"it waits for {order.games - tally.fresh} more games of {key_of(order)}"
+        return f"it waits for {order.games - tally.fresh} more games of {source_of(tables, key_of(order))}"
     if order.games is not None and not tally.open and _waits_for_gate(tables, order):
         return "it waits until the newest model is judged"
     if not tally.open and (holder := state_holder(tables, shape_of(tables, order))) is not None:

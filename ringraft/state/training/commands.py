@@ -283,3 +283,33 @@ class RestoreGame(Op):
     name: str
     version: int
     by: str = ""
+
+
+@command("fork", since=8)
+class Fork(Op):
+    """Give a new experiment the model, state and games of a generation. Result: ``{status: forked|exists}``."""
+
+    key: str
+    parent: str
+    generation: int
+    games_from: str = ""
+    """As in ``DatasetRecord``. The fork then gets no games of its own."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
+@command("set_games_from", since=8)
+class SetGamesFrom(Op):
+    """Let a training use another's games. Result: ``{status: set|exists}``.
+
+    With an empty ``source`` it takes over: the games so far become its own, and it plays the next ones.
+    """
+
+    key: str
+    source: str
+    loop_id: str = ""
+    """The loop that asks. No other may be training the key."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT

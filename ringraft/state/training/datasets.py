@@ -62,6 +62,23 @@ def has_games(tables: TrainingTables, key: str) -> bool:
     return key in tables.datasets or (key in tables.configs and bool(tables.configs[key].files))
 
 
+def source_of(tables: TrainingTables, key: str) -> str:
+    """The key of the dataset whose games the trainings of ``key`` get: its own, unless it has ``games_from``."""
+    own = tables.datasets.get(key)
+    return (own is not None and own.games_from) or key
+
+
+def games_of(tables: TrainingTables, key: str) -> DatasetRecord:
+    """The dataset of ``source_of``. It is empty if there is none."""
+    source = source_of(tables, key)
+    return tables.datasets.get(source) or DatasetRecord(source, 0)
+
+
+def trainers_on(tables: TrainingTables, key: str) -> list[str]:
+    """The keys that take their games from this one."""
+    return sorted(name for name, one in tables.datasets.items() if one.games_from == key)
+
+
 def size_of(order: CampaignOrder) -> WindowSize:
     """The window of a training campaign."""
     size = (order.window_games, 0, order.window_files)
@@ -231,7 +248,7 @@ def with_window(tables: TrainingTables, new: NewItem, end: Sums | None = None) -
     """
     size = new.window
     assert size is not None
-    dataset = tables.datasets.get(key_of(new)) or DatasetRecord(key_of(new), 0)
+    dataset = games_of(tables, key_of(new))
     span, left_out = window_of(tables, dataset, size, end)
     new = replace(new, span=span, left_out=left_out)
     if not any(size[1:]):
@@ -243,7 +260,7 @@ def with_window(tables: TrainingTables, new: NewItem, end: Sums | None = None) -
 def with_current_window(tables: TrainingTables, item: Item) -> Item:
     """The training to grant, with the exclusions of now. Its window keeps its end, unless nothing is left before it."""
     new = item.spec.new
-    dataset = None if new.span is None else tables.datasets.get(key_of(new))
+    dataset = None if new.span is None else games_of(tables, key_of(new))
     if dataset is None or new.span is None or new.window is None or new.span[0] != dataset.born:
         return item
     if new.left_out is None and not filter_of(tables, dataset):

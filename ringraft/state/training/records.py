@@ -355,6 +355,10 @@ class DatasetRecord(Stored):
     first_volume: Annotated[int, Since(8)] = 0
     end_volume: Annotated[int, Since(8)] = 0
     """The volumes numbered from ``first_volume`` up to ``end_volume`` exist."""
+    games_from: Annotated[str, Since(8)] = ""
+    """The key of the dataset whose games its trainings get. It then has none of its own."""
+    inherited: Annotated[int, Since(8)] = 0
+    """The items before this position came through ``games_from``. Their origins have the other's generations."""
 
 
 @stored("volume", key=lambda one: (one.key, one.number), since=8)
@@ -576,6 +580,8 @@ class AncestryRecord(Stored):
     """(first, last) of each range of generations that the rollbacks have left behind."""
     choices: int = 0
     """How often a user has set the best model. A loop with an end notices by this that it must go on from there."""
+    forked_from: tuple[str, int] | None = None
+    """The key and the generation that its first model is a fork of."""
     mixing: Mixing | None = None
 
 

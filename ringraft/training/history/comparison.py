@@ -9,7 +9,7 @@ from ringraft.games.description import Description
 from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, Milestone
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import Totals
+from ringraft.state.training.datasets import Totals, games_of
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, running_ms
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
@@ -34,11 +34,11 @@ def entry(
     tables: Tables, key: str, line: Line, loop: LoopRecord | None, config: Mapping[str, Any], game: Description
 ) -> Entry:
     """An experiment without its ratings. Its ``params`` include the defaults, so that equal values look equal."""
-    cost, dataset = tables.costs.get(key) or CostRecord(key, 0), tables.datasets.get(key)
+    cost, dataset = tables.costs.get(key) or CostRecord(key, 0), games_of(tables, key)
     row: Experiment = {
         "name": name_of(key),
         "config": key,
-        "games": Totals(*dataset.totals).games if dataset else 0,
+        "games": Totals(*dataset.totals).games,
         "hours": _hours(running_ms(cost, tables.log_ms)),
         **cost_view(cost.cost),
         "loop": loop.loop_id if loop else None,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.games.arguments import UNNAMED as UNNAMED
 from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
@@ -12,10 +13,17 @@ from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.planners.loop import THRESHOLD, Loop
 from ringraft.worker.task import ArgumentError
 
-UNNAMED: Final = "-"
-"""Stands for the variant's own games and models. No experiment can have this name."""
 NAMES_SHOWN: Final = 10
-SETTINGS: Final = ("endless", "window", "window_games", "gate", "requirements", "stage_requirements")
+SETTINGS: Final = (
+    "endless",
+    "from",
+    "games_from",
+    "window",
+    "window_games",
+    "gate",
+    "requirements",
+    "stage_requirements",
+)
 """The fields of a loop that bear on what it learns, besides those in ``learning_settings``."""
 
 

@@ -35,7 +35,12 @@ def abandoned_view(tables: Tables, key: str) -> list[GenerationRange]:
 
 def branches_view(tables: Tables, key: str) -> Branches:
     best = tables.configs[key].model if key in tables.configs else b""
+    parent, own = generations.ancestry_of(tables, key).forked_from, tables.datasets.get(key)
+    forks = ((name, one.forked_from) for name, one in tables.ancestries.items() if one.forked_from is not None)
     return {
+        "forked_from": parent and {"config": parent[0], "generation": parent[1]},
+        "forks": [{"config": name, "generation": at[1]} for name, at in sorted(forks) if at[0] == key],
+        "games_from": (own and own.games_from) or None,
         "generation": generations.number_of(tables, key, best) or None,
         "newest_generation": generations.newest(tables, key),
         "abandoned": abandoned_view(tables, key),

@@ -13,7 +13,7 @@ from ringraft.state.records import ACTIVE, FAILED, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
-from ringraft.state.training.datasets import size_of, window_of
+from ringraft.state.training.datasets import games_of, size_of, window_of
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id
@@ -88,6 +88,8 @@ def first_fields(config: Mapping[str, Any]) -> LoopFigures:
         "num_players": config.get("num_players"),
         "params": config.get("params") or {},
         "endless": bool(config.get("endless")),
+        "games_from": config.get("games_from"),
+        "forked_from": config.get("from"),
         "generation": 0,
         "first_generation": config.get("first_generation", 1),
         "best": None,
@@ -112,7 +114,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
     live = [tables.items[work_id] for work_id in tables.indexes.loop_items.get(record.loop_id, ())]
     tallies = [tables.tallies[name] for name in map(campaign_id, orders) if name in tables.tallies]
     error = next((tally.error for tally in tallies if tally.error and not record.has_ended), None)
-    dataset, is_training = tables.datasets.get(record.key), any(one.spec.new.work_type == "training" for one in live)
+    dataset, is_training = games_of(tables, record.key), any(one.spec.new.work_type == "training" for one in live)
     found: LoopReport = {
         "state": "running",
         "num_players": unpacked_map(record.order.play.config).get("num_players"),
@@ -120,7 +122,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "generations": None,
         "step": "judge" if is_training else "promote" if record.gates else "train",
         "best": best_of(tables, record.key),
-        "files": window_of(tables, dataset, size_of(orders[1])).totals.files if dataset else 0,
+        "files": window_of(tables, dataset, size_of(orders[1])).totals.files,
         "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],
         "items": dict(Counter(str(one.state) for one in live)),
         "campaigns": list(map(campaign_id, orders)),

@@ -14,6 +14,8 @@ UNUSED: Final = ("generations", "final_games", "seed")
 """The fields of a loop that have no effect on an endless one."""
 OWN: Final = ("lead_games",)
 """Those that have no effect on a loop with an end."""
+OF_SELFPLAY: Final = ("lead_games", "first_simulations")
+"""Those that have no effect with ``games_from``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.games import repeats
-from ringraft.games.arguments import ANY_AGENT, JUDGING_FIELDS, PARAMS, PLAYERS, SPRT_FIELDS
+from ringraft.games.arguments import JUDGING_FIELDS, NAMED_AGENT, PARAMS, PLAYERS, SPRT_FIELDS
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
@@ -60,10 +60,14 @@ BODY: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "candidate": Field(
-            ANY_AGENT, "The candidate: a model's SHA-256, or an agent.", required=True, refers=True, always_valid=AGENT
+            NAMED_AGENT,
+            "The candidate: a model's SHA-256, NAME@N, best, or an agent.",
+            required=True,
+            refers=True,
+            always_valid=AGENT,
         ),
         "opponents": Field(
-            Array(ANY_AGENT, OPPONENTS_MAX, 1, unique=True),
+            Array(NAMED_AGENT, OPPONENTS_MAX, 1, unique=True),
             "The opponents that the candidate must beat; the game's agents and the best model if left out.",
             refers=True,
         ),

@@ -131,12 +131,15 @@ class Judge:
     games_per_item: int
     simulations: int | None
     rating_share: float
+    peer: str | None
+    """With ``games_from``: the best model of the other training. Games against it keep both on one scale."""
 
     @classmethod
     def of(
         cls, config: Mapping[str, Any], game: Game, gate: Gate, games_per_item: int, simulations: int | None
     ) -> Judge:
-        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE))
+        peer = config.get(CLUSTER_FIELD, {}).get("peer")
+        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE), peer)
 
     def match(self, name: str, part: str, players: tuple[str, str], games: range, seed: int | None) -> list[Item]:
         """Create the evaluation items that play the ``games`` of a match of plan ``name``, by their numbers."""
@@ -159,7 +162,10 @@ class Judge:
         rounds = int((turn + 1) * wanted) - int(turn * wanted)
         count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
         shares: Counter[str] = Counter()
-        for place, opponent in enumerate(_opponents(best, earlier, self.game.baselines[0], count, turn)):
+        opponents = _opponents(best, earlier, self.game.baselines[0], count, turn)
+        if self.peer and self.peer != best and (count > 2 or turn % 2):
+            opponents[-1] = self.peer
+        for place, opponent in enumerate(opponents):
             shares[opponent] += seats * len(range(place, rounds, count))
         items = []
         for place, (opponent, games) in enumerate(shares.items()):

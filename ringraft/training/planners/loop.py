@@ -16,9 +16,19 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.base.schema import ID, INTEGER_MAX, Boolean, Field, Integer, Nullable, Number, Object
+from ringraft.base.schema import ID, INTEGER_MAX, Anything, Boolean, Field, Integer, Map, Nullable, Number, Object
 from ringraft.games import repeats
-from ringraft.games.arguments import CONTENT, GAMES_MAX, JUDGING_FIELDS, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.games.arguments import (
+    CONTENT,
+    GAMES_MAX,
+    GENERATION,
+    JUDGING_FIELDS,
+    NAMED_MODEL,
+    PARAMS,
+    PLAYERS,
+    SIMULATIONS_MAX,
+    TRAINING,
+)
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.training.results import (
     RATING_ID,
@@ -57,18 +67,21 @@ BODY: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
-        "params": PARAMS,
-        "name": Field(
-            ID, "An experiment, with its own games, state and models. Starting it again continues it.", refers=True
-        ),
-        "endless": Field(
-            Boolean(), "Run self-play, training and rating side by side until the loop is cancelled.", refers=True
+        "params": replace(PARAMS, always_valid=Map(Anything(), 0)),
+        "name": Field(ID, "An experiment, with its own games, state and models. Starting it again continues it."),
+        "endless": Field(Boolean(), "Run self-play, training and rating side by side until the loop is cancelled."),
+        "from": Field(GENERATION, "Fork: start a new experiment with the model, state and games of this generation."),
+        "games_from": Field(
+            Nullable(TRAINING),
+            "Play no games, and train on those of this experiment; `-` is the training without a name. "
+            "Without it, an experiment that did so takes over: it keeps those games, and plays the next ones.",
         ),
         "model": Field(
-            Nullable(CONTENT),
+            Nullable(NAMED_MODEL),
             "The model to start from, or null for none. "
             "When left out, the best model; but a built-in game's loop with an end and no name starts without one.",
             refers=True,
+            always_valid=Nullable(CONTENT),
         ),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
         "num_games": Field(Integer(1, GENERATION_GAMES_MAX), "Self-play games per generation; 200 when left out."),
@@ -87,7 +100,6 @@ BODY: Final = Object(
         "window_games": Field(
             Integer(1, COUNT_MAX),
             "Train on the newest items that hold this many games, instead of `window`.",
-            refers=True,
         ),
         "lead_games": Field(
             Integer(0, COUNT_MAX),
@@ -301,7 +313,9 @@ def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fini
 
 
 def _begin_games(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
-    """Add the games that the current generation's training waits for."""
+    """Add the games that the current generation's training waits for. With ``games_from`` it waits for none."""
+    if config.get("games_from"):
+        return _begin_training(loop, name, {"window_files": 0} | config | {"tries": 0}, extra)
     return _next_step(loop, name, config, "train", (*_games(loop, name, config, 0), *extra)[:STEPS_MAX])
 
 
@@ -363,7 +377,7 @@ def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem
 def needs_dataset(config: Mapping[str, Any]) -> bool:
     """Whether a loop has a name, or asks for a window that it could not list itself."""
     is_large = config.get("window", 0) > WINDOW_MAX or config.get("num_games", 0) > GAMES_MAX
-    return "name" in config or "window_games" in config or is_large
+    return is_large or any(name in config for name in ("name", "window_games", "from", "games_from"))
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
@@ -380,7 +394,7 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
     items = [_with_model(loop, _item(loop, name, _training_part(config), "training", fields), config.get("best"))]
     if "window_files" in config:
         items[0]["game_dataset"] = {**items[0].get("game_dataset", {}), **loop.window}
-    if tries == 0 and generation + 1 < loop.generations and config.get("best"):
+    if tries == 0 and generation + 1 < loop.generations and config.get("best") and not config.get("games_from"):
         items += _games(loop, name, config, 1)
     return _next_step(loop, name, config, "judge", (*items, *extra)[:STEPS_MAX])
 
@@ -398,6 +412,9 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
     ended = done.get(training) or FinishedItem("gone")
     if ended.window is not None:
         config["window_files"] = ended.window["files"]
+    if wants_more_games(ended.reported) and config.get("games_from"):
+        why = f"{training} had too little new data: resume when {config['games_from']} has more, or use endless=true"
+        return Step(_report(loop, config) | {"state": "failed", "why": why, "failed_item": training})
     if wants_more_games(ended.reported):
         ahead = config.get("ahead", 0)
         config = _again(config) | {"played": config.get("played", 0) + ahead, "ahead": 0, "tries": 0}
@@ -465,7 +482,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
         # A loop that release 0.2 began knows only its first model.
         earlier = config.get("earlier", [] if best == known["first"] else [(0, known["first"])])
         earlier = known["earlier"] = list(with_replaced(earlier, best)) if is_better else earlier
-        games = entry["games"] + tally.games
+        games = (loop.games if config.get("games_from") else entry["games"]) + tally.games
         rating = loop.judge.rating_matches(
             name, f"{_generation_part(config)}.", known["best"], earlier, games, generation, loop.seed
         )

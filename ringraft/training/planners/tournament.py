@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
-from ringraft.games.arguments import ANY_AGENT, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
@@ -44,7 +44,7 @@ BODY: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "agents": Field(
-            Array(ANY_AGENT, AGENTS_MAX, 2, unique=True),
+            Array(NAMED_AGENT, AGENTS_MAX, 2, unique=True),
             "The participants.",
             required=True,
             refers=True,

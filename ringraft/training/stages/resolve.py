@@ -49,6 +49,8 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
     known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
     known |= {name: models[name] for name in FACTS if models.get(name)}
     known["has_dataset"] = models.get("has_dataset", False)
+    if source := models.get("games_from"):
+        known["peer"] = (await _get(cluster, f"/models/{source}")).get("model")
     if config.get("planner") == "loop":
         query = f"id={loop_id_of(item['work_id'])}&consistency=linearizable"
         known["changes"] = (await _get(cluster, f"/loop/status?{query}")).get("changes", {})

@@ -184,6 +184,8 @@ EVERY_OP_SINCE_8 = (
     ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
     ops.MoveSchedule("nightly", 5, 9000, 8000),
     ops.RestoreGame("nim", 1, "dev"),
+    ops.Fork("nim_2p:b", "nim_2p:a", 40, "nim_2p:a"),
+    ops.SetGamesFrom("nim_2p:b", "nim_2p", "loop-1"),
     ops.ExcludeGames("nim_2p", Selection("w7", "g1", bytes(32), (41, 45), 2, 5, 1, 9), "ada", "why", "games.gz"),
     ops.IncludeGames("nim_2p", Selection("w7"), "ada"),
     ops.ImportGames("nim_2p", "", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", bytes(32), 41, None),)),

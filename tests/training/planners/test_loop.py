@@ -402,3 +402,23 @@ def test_changed_settings_reach_the_next_step():
     queue.run()
     training = queue.items["loop-1.g0.train.0"]["config"]
     assert (training["params"], len(training["files"]), queue.last()["generation"]) == ({"piles": 4}, 100, 1)
+
+
+def run_on_other_games(play):
+    queue = PlanQueue(lambda item: play(item | {"config": {"files": [], **item["config"]}}))
+    queue.cluster["peer"] = content("peer")
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop", "name": "b", "games_from": "a"}))
+    queue.run(repeats=True)
+    return queue, queue.last()
+
+
+def test_with_games_from_a_loop_plays_no_games_and_is_rated_against_the_other_s_best():
+    queue, report = run_on_other_games(plain_programs)
+    assert (report["state"], report["generation"]) == ("done", 3)
+    assert {item["work_type"] for item in queue.items.values()} == {"plan", "training", "evaluation"}
+    assert content("peer") in {item["config"].get("opponent") for item in queue.items.values()}
+
+
+def test_with_games_from_too_little_data_ends_a_loop_instead_of_training_again_and_again():
+    queue, report = run_on_other_games(lambda item: FinishedItem("COMPLETED", {"model": None}))
+    assert report["state"] == "failed" and "endless=true" in report["why"] and len(queue.items) == 3

@@ -21,7 +21,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import ACTIVE, PAUSED, SEQS_PER_ENTRY, ClassKey, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training.campaigns import CAMPAIGN_FIXES_SINCE, class_of, fails_alone
-from ringraft.state.training.datasets import DATASETS_SINCE, Totals, key_of
+from ringraft.state.training.datasets import DATASETS_SINCE, Totals, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE
 from ringraft.state.training.records import (
@@ -87,8 +87,8 @@ def create(
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms)
     tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
-    if order.games is not None and (dataset := tables.datasets.get(key_of(order))) is not None:
-        tally = replace(tally, fresh=min(Totals(*dataset.totals).games, UNITS_MAX))
+    if order.games is not None:
+        tally = replace(tally, fresh=min(Totals(*games_of(tables, key_of(order)).totals).games, UNITS_MAX))
     records: dict[RecordId, Any] = {("campaign", name): record, ("tally", name): tally}
     if dropped is not None:
         records[("campaign", dropped)] = records[("tally", dropped)] = None
@@ -326,7 +326,7 @@ class _Counts:
         for name in names:
             tally, order = self._tally(name), self._tables.campaigns[name].order
             assert tally is not None
-            if order.experiment != item.spec.new.experiment:
+            if source_of(self._tables, key_of(order)) != key_of(item.spec.new):
                 continue
             if new_files and self._tables.version < DATASETS_SINCE:
                 # The window counts items, not files. Otherwise an item with one file per game would evict its own

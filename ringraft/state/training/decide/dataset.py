@@ -17,7 +17,16 @@ from ringraft.state.queue.commands import Complete
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Played, Totals, joined, key_of
+from ringraft.state.training.datasets import (
+    COUNT_MAX,
+    SEPARATOR,
+    Played,
+    Totals,
+    joined,
+    key_of,
+    source_of,
+    trainers_on,
+)
 from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
@@ -51,7 +60,7 @@ def with_played(tables: TrainingTables, item: Item, end: End, at: EntryContext) 
     result = unpacked(end.result)
     files = data_files(result, unpacked(end.artifacts))
     dataset = _opened(tables, key_of(new), at) if files else None
-    if dataset is None:
+    if dataset is None or dataset.games_from:
         return {}
     rows = result.get("rows") if isinstance(result, dict) else None
     one = Played(
@@ -199,6 +208,8 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     dataset = _opened(tables, key, at)
     if dataset is None:
         return Rejected("queue_full", f"there are {DATASETS_MAX} datasets, which is the limit: delete one first")
+    if dataset.games_from and op.items:
+        return Rejected("conflict", f"{key} takes its games from {dataset.games_from}: import them there")
     imports = dict(dataset.imports)
     done = imports.pop(op.source, 0)
     if op.offset > done:
@@ -216,7 +227,7 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     records = _appended(tables, dataset, items)
     games = sum(one.games for one in items)
     for name in tables.indexes.rules.get(op.class_key, ()):
-        if key_of(tables.campaigns[name].order) == key:
+        if source_of(tables, key_of(tables.campaigns[name].order)) == key:
             tally = tables.tallies[name]
             records["tally", name] = replace(tally, fresh=min(tally.fresh + games, COUNT_MAX))
     answer |= {"added": len(items), "offset": imports[op.source]}
@@ -265,6 +276,9 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
     users = sorted(name for name, one in tables.campaigns.items() if not one.has_ended and key_of(one.order) == op.key)
     if users:
         return Rejected("conflict", f"the campaigns {', '.join(users[:5])} use {op.key}: cancel them first")
+    if trainers := trainers_on(tables, op.key):
+        fix = "delete their datasets first, or start their loops without games_from"
+        return Rejected("conflict", f"{', '.join(trainers[:5])} take their games from {op.key}: {fix}")
     variant, _, experiment = op.key.partition(SEPARATOR)
     if (holder := tables.indexes.state_holders.get((variant, experiment))) is not None:
         return Rejected("conflict", f"the training {holder} has the state of {op.key}: cancel it first")

@@ -44,6 +44,8 @@ def _changed(
 ) -> Decision | Rejected:
     if op.key not in tables.datasets:
         return Rejected("not_found", f"there is no dataset {op.key}")
+    if source := tables.datasets[op.key].games_from:
+        return Rejected("conflict", f"{op.key} trains on the games of {source}: exclude or include them there")
     if (fault := _fault(op.selection)) is not None:
         return Rejected("invalid_field", f"the selection {fault}")
     if isinstance(records := with_rules(tables, op.key, rules), Rejected):

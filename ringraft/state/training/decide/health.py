@@ -132,7 +132,8 @@ def _with_trained(
     """Count a training's window. One that gave no model has trained on nothing, while older games still leave."""
     has_trained, span = not wants_more_games(result), item.spec.new.span
     health = replace(health, diverged=None, suspects=()) if has_trained else health
-    if span is None or span[0] != dataset.born:
+    # Another's games are not played for this trainer, so it wastes none.
+    if span is None or span[0] != dataset.born or dataset.games_from:
         return health
     first, end = Totals(*span[1]).games, Totals(*span[2]).games
     # The games before the first training's window were played for another run, or were imported.

@@ -1,0 +1,40 @@
+"""An operator who imports, excludes, forks and restores at random. No client notices, as no item is added."""
+
+from __future__ import annotations
+
+import random
+
+from chaos.sim.plan import Plan
+from ringraft.state import commands as ops
+from ringraft.state.records import Selection
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR, joined
+
+GAME, VARIANT = "history", "history_2p"
+
+
+def has_history_operator(plan: Plan) -> bool:
+    return plan.seed % 20 == 14
+
+
+def history_command(rng: random.Random, tables: Tables) -> ops.Op:
+    """A command that often takes effect, because it names datasets and generations that exist."""
+    known = [VARIANT, *sorted(key for key in tables.datasets if key.startswith(VARIANT))]
+    key, other = rng.choice(known), rng.choice((rng.choice(known), joined(VARIANT, f"e{rng.randrange(30)}")))
+    name, number = key.partition(SEPARATOR)[2], rng.choice(generations.numbers(tables, key) or [1])
+    node, model, state = rng.choice("xyz"), rng.randbytes(32), (rng.randbytes(32),)
+    played = tuple((0, 2, 10, ((rng.randbytes(32), 9),)) for _ in range(rng.randint(1, 4)))
+    origins = (("", node, b"", number, 1),) * len(played)
+    commands = (
+        *[ops.ImportGames(VARIANT, name, rng.randbytes(32), items=played, origins=origins)] * 2,
+        *[ops.ImportGames(VARIANT, name, rng.randbytes(32), models=(model,), best=model, state=state)] * 2,
+        *[ops.Fork(other, key, number, rng.choice(("", "", key)))] * 2,
+        ops.SetGamesFrom(other, key),
+        ops.SetGamesFrom(key, ""),
+        ops.ExcludeGames(key, rng.choice((Selection(node=node), Selection(generations=(number, number))))),
+        ops.DeleteDataset(other),
+        ops.AddGame(GAME, rng.randbytes(32), ("random",), (), b"\x80", has_state=True),
+        ops.RestoreGame(GAME, rng.randint(1, 4)),
+    )
+    return rng.choice(commands)

@@ -1,0 +1,126 @@
+"""Resolves the names of models, ``NAME@N`` and ``best``, to their hashes. The log and the workers see only hashes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from ringraft.api.server import game_catalog
+from ringraft.base.schema import Fault, shown
+from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS, UNNAMED
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.state.training.games import STAGE_TYPES, game_name, has_own_executor
+from ringraft.training import catalog
+
+_NAMED: Final = re.compile(rf"(?![0-9a-f]{{64}}@)({GENERATION_NAME}|{BEST})(@[1-9][0-9]{{0,5}})?")
+"""A model's name, and the simulations that it plays with."""
+KEYS_SHOWN: Final = 5
+
+
+class UnknownModel(Exception):
+    """A name stands for no model. The message begins with the name."""
+
+
+def is_known(tables: Tables, key: str) -> bool:
+    """Whether a variant or an experiment has games, models or a loop."""
+    is_used = key in tables.configs or key in tables.lineages or key in tables.datasets
+    return is_used or any(one.key == key for one in tables.loops.values())
+
+
+def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
+    """The key that an experiment's name, a game or ``GAME:NAME`` stands for; None if it has never been used.
+
+    With ``variant``, a bare name is one of its experiments, and its game or ``-`` the training without a name.
+    Without, the name of an experiment must be unique. Raises UnknownModel if it is not.
+    """
+    game, _, experiment = name.partition(SEPARATOR)
+    own = variant if game in (UNNAMED, game_name(variant)) else ""
+    own = own or game_catalog.with_players(tables, {"board_type": game})[1]
+    keys = (joined(variant, name) if variant else "", name, joined(own, experiment))
+    found = next((key for key in keys if key and is_known(tables, key)), None)
+    if found is not None or variant:
+        return found
+    named = sorted(key for key in {*tables.lineages, *tables.configs} if key.endswith(SEPARATOR + name))
+    if len(named) > 1:
+        raise UnknownModel(f"{name} is an experiment of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
+    return named[0] if named else None
+
+
+def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, str]:
+    """The key, the number and the model that ``NAME@N`` stands for. Raises UnknownModel."""
+    name, _, number = text.partition("@")
+    key = key_of(tables, name, variant)
+    if key is None:
+        raise UnknownModel(f"{shown(text)} names no game or experiment with models; `ringraft model list` shows them")
+    found, known = generations.generation(tables, key, int(number)), generations.numbers(tables, key)
+    if found is None:
+        hint = f"its generations are {known[0]} to {known[-1]}" if known else "none is recorded yet"
+        raise UnknownModel(f"{shown(text)} is no generation of {key}: {hint}")
+    return key, int(number), found.model.hex()
+
+
+def _names(config: Mapping[str, Any]) -> Iterator[tuple[str, re.Match[str]]]:
+    """Each value that has the form of a model's name, with its field."""
+    for field in MODEL_FIELDS:
+        value = config.get(field)
+        for one in () if value is None else value if type(value) is list else (value,):
+            if type(one) is str and (found := _NAMED.fullmatch(one)):
+                yield field, found
+
+
+def has_names(config: Mapping[str, Any]) -> bool:
+    return any(_names(config))
+
+
+def resolved(
+    tables: Tables, config: dict[str, Any], key: str, faults: list[Fault], pointer: str = "", *,
+    is_open: bool = False, takes_best: bool = True,
+) -> dict[str, Any]:  # fmt: skip
+    """The config with hashes in place of the names of models. ``key`` is the variant or experiment that it is for.
+
+    A game's own agents keep their names. So does a name of no experiment if the config ``is_open``, because a program
+    may give it a meaning.
+    """
+    variant, hashes = key.partition(SEPARATOR)[0], dict[tuple[str, str], str]()
+    for field, found in _names(config):
+        try:
+            if found[1] == BEST:
+                model = _best(tables, key) if takes_best and _takes_best(tables, variant, is_open) else None
+            elif is_open and key_of(tables, found[1].partition("@")[0], variant) is None:
+                model = None
+            else:
+                model = generation(tables, found[1], variant)[2]
+        except UnknownModel as error:
+            faults.append(Fault(f"{pointer}/{field}", str(error)))
+        else:
+            hashes |= {} if model is None else {(field, found[0]): model + (found[2] or "")}
+    changed = dict(config)
+    for (field, name), model in hashes.items():
+        value = changed[field]
+        changed[field] = [model if one == name else one for one in value] if type(value) is list else model
+    return changed
+
+
+def _takes_best(tables: Tables, variant: str, is_open: bool) -> bool:
+    name = game_name(variant)
+    if name in tables.games:
+        return BEST not in tables.games[name].agents
+    is_declared = name not in catalog.GAMES or any(has_own_executor(tables, one, name) for one in STAGE_TYPES)
+    return not (is_open and is_declared)
+
+
+def _best(tables: Tables, key: str) -> str:
+    if key not in tables.configs or not tables.configs[key].model:
+        raise UnknownModel(f"is {BEST}, but {key} has no best model; name a generation of an experiment as NAME@N")
+    return tables.configs[key].model.hex()
+
+
+def refuse_best(tables: Tables, config: Mapping[str, Any], variant: str, faults: list[Fault], pointer: str) -> None:
+    """For the config of items that are made again and again, in which ``best`` would stay the best model of today."""
+    for field, found in _names(config):
+        if found[1] == BEST and _takes_best(tables, variant, True):
+            fix = "leave it out for the default of each item, or name a generation as NAME@N"
+            faults.append(Fault(f"{pointer}/{field}", f"is {BEST}, which would not follow promotions; {fix}"))

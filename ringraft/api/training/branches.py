@@ -1,0 +1,66 @@
+"""The fields ``from`` and ``games_from`` of a loop: the commands that they stand for, and their warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.api.server import model_names
+from ringraft.api.server.leader import commit
+from ringraft.api.server.route import Call
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import shown
+from ringraft.state.commands import Fork, SetGamesFrom
+from ringraft.state.model import Command
+from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import SEPARATOR, games_of
+from ringraft.state.training.generations import ancestry_of
+from ringraft.training.history.experiments import newest_loop, params_of
+from ringraft.training.history.loops import settings_of
+
+
+def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
+    """The key that a loop's ``games_from`` names; empty if it has none. Raises Problem."""
+    if (name := config.get("games_from")) is None:
+        return ""
+    source = model_names.key_of(tables, name, key.partition(SEPARATOR)[0])
+    if source is None:
+        raise Problem("not_found", f"/games_from {shown(name)} names no training; `ringraft dataset list` shows them")
+    if not config.get("endless") and not games_of(tables, source).totals[0]:
+        raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
+    return source
+
+
+def fork_of(tables: Tables, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]:
+    """The command for a loop's ``from``, and the model that it starts with. Raises Problem."""
+    if "model" in config:
+        raise Problem("conflict", "/model cannot be combined with from, which names the model too; leave one out")
+    try:
+        parent, number, model = model_names.generation(tables, config["from"], key.partition(SEPARATOR)[0])
+    except model_names.UnknownModel as error:
+        raise Problem("not_found", f"/from {error}") from None
+    return Fork(key, parent, number, source_of(tables, key, config)), model
+
+
+async def set_source(call: Call, key: str, loop_id: str, config: Mapping[str, Any]) -> None:
+    """Make the dataset take its games from where the loop's config says. Raises what ``commit`` raises."""
+    tables = call.node.replica.machine.tables
+    source = source_of(tables, key, config)
+    if source != (tables.datasets[key].games_from if key in tables.datasets else ""):
+        await commit(call, Command(SetGamesFrom(key, source, loop_id)))
+
+
+def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
+    """What a fork does not get from its parent, or that a start is a takeover. ``config`` is the request."""
+    forked_from, own = ancestry_of(tables, key).forked_from, tables.datasets.get(key)
+    if "from" not in config or forked_from is None:
+        has_taken_over = "board_type" in config and own is not None and 0 < own.inherited == own.totals[0]
+        return [f"{key} had games_from before; it keeps those games, and now plays its own"] if has_taken_over else []
+    parent, found = newest_loop(tables, forked_from[0]), []
+    if parent is not None and (names := sorted(params_of(settings_of(parent)).keys() - params_of(config).keys())):
+        found.append(
+            f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults unless you give them"
+        )
+    if "games_from" not in config and not games_of(tables, key).totals[0]:
+        found.append(f"the games of {config['from']} are no longer listed, so the fork starts without games")
+    return found
