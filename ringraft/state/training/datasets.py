@@ -106,9 +106,7 @@ def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, 
         start, held = _filtered_start(tables, dataset, rules, size, last)
         left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
         return Window((dataset.born, start[:], last[:]), left_out[:] if left_out.items else None)
-    start = _last_position(tables, dataset, lambda one: one.items < last.items and _is_reached(last.since(one), size))[
-        0
-    ]
+    start, _ = _last_position(tables, dataset, lambda one: one < last and _is_reached(last.since(one), size))
     if last.files - start.files > WINDOW_FILES_MAX:
         start = _last_position(tables, dataset, lambda one: last.files - one.files > WINDOW_FILES_MAX)[1]
     return Window((dataset.born, min(start, last)[:], last[:]))
@@ -118,6 +116,10 @@ def _is_reached(held: Totals, size: WindowSize) -> bool:
     return held.games >= size[0] and held.items >= size[1] and held.files >= size[2]
 
 
+def _is_short(held: Totals, size: WindowSize) -> bool:
+    return held.files <= WINDOW_FILES_MAX and not _is_reached(held, size)
+
+
 def _filtered_start(
     tables: TrainingTables, dataset: DatasetRecord, rules: Filter, size: WindowSize, end: Totals
 ) -> tuple[Totals, Totals]:
@@ -125,10 +127,11 @@ def _filtered_start(
     page = _last_page(tables, dataset, lambda before: before.items < end.items)
     start, held, mixed = end, Totals(), 0
     while page is not None and page.before[0] < start.items and mixed < MIXED_PAGES_MAX:
-        before, is_last = Totals(*page.before), start is end
-        excluded = rules.of_page(page, totals_after(tables, page))
-        more = held.joined(start.since(before)).since(excluded.totals)
-        if not is_last and more.files <= WINDOW_FILES_MAX and not (more.items and _is_reached(more, size)):
+        before, is_last = Totals._make(page.before), start is end
+        excluded = rules.of_page(page, totals_after(tables, page) if is_last else start)
+        if not is_last and excluded.totals.items == start.items - before.items:
+            start = before
+        elif not is_last and _is_short(more := held.joined(start.since(before)).since(excluded.totals), size):
             start, held, mixed = before, more, mixed + (0 in excluded.numbers)
         else:
             for number, one in reversed(list(enumerate(items_of(page)))[: start.items - before.items]):
@@ -138,6 +141,7 @@ def _filtered_start(
                 start, held = start.since(Totals().plus(one)), held.plus(one) if is_kept else held
                 if is_kept and _is_reached(held, size):
                     return start, held
+            start = before
         page = tables.game_pages.get((dataset.key, page.number - 1))
     return start, held
 

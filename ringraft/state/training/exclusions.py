@@ -11,7 +11,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from ringraft.state.training.pages import TOTAL_MAX, Played, Summary, Totals, items_of, rows_of, summary_of
+from ringraft.state.training.pages import (
+    TOTAL_MAX,
+    Played,
+    Summary,
+    Totals,
+    items_of,
+    players_of,
+    rows_of,
+    summary_of,
+    totals_of,
+)
 from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageRecord, Selection, TrainingTables
 
 ORIGINS_SINCE = 8
@@ -98,20 +108,30 @@ class Filter:
 
     def _examined(self, page: GamesPageRecord, after: Totals | None) -> Excluded:
         first = page.before[0]
+        if after is not None and max(after) < TOTAL_MAX and self._covers(page, after.items):
+            return Excluded(b"\x01" * (after.items - first), after.since(Totals._make(page.before)))
         summary = summary_of(page) if self._by_node or self._others else Summary()
-        found = self._by_origin(summary, first)
+        found, count = self._by_origin(summary, first), len(summary.node_numbers)
         if found is None or self._may_be_named(page, after):
-            flags = bytes(self.excludes(position, one) for position, one in enumerate(items_of(page), first))
-        elif after is not None and max(after) < TOTAL_MAX and found and len(found) == len(summary.node_numbers):
-            return Excluded(b"\x01" * len(found), after.since(Totals(*page.before)))
-        else:
-            flags = bytes(number in found for number in range(len(summary.node_numbers))) if found else b""
-        if 1 not in flags:
+            items = list(enumerate(items_of(page), first))
+            found, count = {position - first for position, one in items if self.excludes(position, one)}, len(items)
+        if not found:
             return NOTHING
-        rows = [row for row, is_excluded in zip(rows_of(page), flags, strict=True) if is_excluded]
-        sizes = [size for row in rows for _, size in row[3]]
-        games, samples = sum(row[1] for row in rows), sum(row[2] for row in rows)
-        return Excluded(flags, Totals(len(rows), games, samples, len(sizes), sum(sizes)))
+        flags = bytearray(count)
+        for number in found:
+            flags[number] = 1
+        return Excluded(bytes(flags), totals_of(page, flags))
+
+    def _covers(self, page: GamesPageRecord, end: int) -> bool:
+        """Whether one selection of generations or versions has the whole page, as after a rollback."""
+        players = players_of(page) if self._others else ()
+        return bool(players) and any(
+            all(_is_player(one, generation, version) for _, generation, version in players)
+            and one.first <= page.before[0]
+            and (one.end is None or end <= one.end)
+            and not one.since_wall_ms
+            for one in self._others
+        )
 
     def _may_be_named(self, page: GamesPageRecord, after: Totals | None) -> bool:
         """False if no item of the page has a selected file or id."""
@@ -129,7 +149,8 @@ class Filter:
         count, found = len(summary.node_numbers), set[int]()
         candidates: list[tuple[Selection, int | None]] = [(one, None) for one in self._others]
         for node, name in enumerate(summary.nodes if self._by_node else ()):
-            candidates += [(one, node) for one in self._by_node.get(name.lower(), ())]
+            if (of_node := self._by_node.get(name.lower())) is not None:
+                candidates += [(one, node) for one in of_node]
         for one, own in candidates:
             if one.since_wall_ms > summary.newest_wall_ms:
                 continue

@@ -7,8 +7,9 @@ versions covers. A page never changes once it is full, and does not depend on it
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import compress
 from typing import Any, NamedTuple, TypeVar
 
 import msgpack
@@ -26,6 +27,9 @@ PAGE_BYTES = 8192
 """A page with this many bytes of items is full. Each completion rewrites one page."""
 SUMMARY_ITEMS_MAX = 256
 """A summary has one byte for each item's worker and model."""
+
+ARRAY_START = b"\xdc"
+"""In msgpack, an array whose length follows in two bytes."""
 
 Player = tuple[bytes, int | None, int | None]
 """(model, generation, version), as in ``Origin``."""
@@ -98,11 +102,26 @@ class Summary(NamedTuple):
 
 
 _decode_summary = msgspec.msgpack.Decoder(Summary).decode
+_decode_players = msgspec.msgpack.Decoder(tuple[int, int, msgspec.Raw, tuple[Player, ...], bytes, bytes]).decode
+_split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 def summary_of(page: GamesPageRecord) -> Summary:
     """Empty if the page's items have no origins."""
     return _decode_summary(page.origins) if page.origins else Summary()
+
+
+def players_of(page: GamesPageRecord) -> tuple[Player, ...]:
+    """``Summary.players``, without decoding the workers' names."""
+    return _decode_players(page.origins)[3] if page.origins else ()
+
+
+def totals_of(page: GamesPageRecord, chosen: Sequence[int]) -> Totals:
+    """The sums over some of a page's items. ``chosen`` has 1 or 0 for each item, and only the former are decoded."""
+    encoded = _split(ARRAY_START + len(chosen).to_bytes(2) + page.items)
+    rows = list(map(msgspec.msgpack.decode, compress(encoded, chosen)))
+    sizes = [size for row in rows for _, size in row[3]]
+    return Totals(len(rows), sum([row[1] for row in rows]), sum([row[2] for row in rows]), len(sizes), sum(sizes))
 
 
 def rows_of(page: GamesPageRecord) -> list[tuple[Any, ...]]:
