@@ -379,3 +379,36 @@ def test_a_retry_creates_no_dependency_cycle() -> None:
     assert any(queue.item(work_id)["state"] != "BLOCKED" for work_id in "axy"), (
         "the items wait for each other in a cycle"
     )
+
+
+@given(
+    steps=st.lists(st.tuples(st.sampled_from(["claim", "distrust", "trust", "complete"]), steps_ms, st.integers(0, 9)))
+)
+@settings(PROFILE)
+def test_a_distrusted_worker_holds_and_completes_nothing_and_costs_no_attempt(
+    steps: list[tuple[str, int, int]],
+) -> None:
+    queue, distrusted = Queue(), set[str]()
+    leases: list[tuple[str, str, int]] = []
+    for work_id in "abcd":
+        queue.done(ops.Add(new_item(work_id, max_attempts=1)))
+    for verb, step_ms, pick in steps:
+        node = f"n{pick % 2}"
+        if verb == "claim":
+            granted = queue.claim(node, step_ms=step_ms)
+            assert not (granted and node in distrusted)
+            leases += [(node, item["work_id"], item["lease"]["token"]) for item in granted]
+        elif verb == "distrust":
+            queue.done(ops.DistrustNode(node), step_ms)
+            distrusted.add(node)
+            assert queue.machine.items_for_node(node) == []
+        elif verb == "trust":
+            queue.do(ops.TrustNode(node), step_ms)
+            distrusted.discard(node)
+        elif leases:
+            holder, work_id, token = leases[-1 - pick % len(leases)]
+            queue.do(ops.Tick(), step_ms)
+            before = len(queue.events)
+            queue.do(ops.Complete(work_id, token))
+            assert holder not in distrusted or "WORK_COMPLETED" not in dict(queue.events[before:])
+    assert "WORK_FAILED" not in dict(queue.events)
