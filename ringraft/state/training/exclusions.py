@@ -126,7 +126,7 @@ class Filter:
         """Whether one selection of generations or versions has the whole page, as after a rollback."""
         players = players_of(page) if self._others else ()
         return bool(players) and any(
-            all(_is_player(one, generation, version) for _, generation, version in players)
+            all(is_player(one, generation, version) for _, generation, version in players)
             and one.first <= page.before[0]
             and (one.end is None or end <= one.end)
             and not one.since_wall_ms
