@@ -52,6 +52,7 @@ OPTIONS = (
     click.option("--mode", type=click.Choice(MODES), help="Consensus mode; by default the seed chooses."),
     click.option("--without", default="", callback=_parse_kinds, help="Comma-separated fault kinds to leave out."),
     click.option("--dense", is_flag=True, help="Inject short faults, one to three per second."),
+    click.option("--training", is_flag=True, help="Run an endless loop with rollbacks instead of plain items."),
 )  # fmt: skip
 JOBS = click.option(
     "--jobs",
@@ -75,9 +76,11 @@ def simulation_options(command: Callable[..., None]) -> Callable[..., None]:
         mode: str | None,
         without: frozenset[str],
         dense: bool,
+        training: bool,
         **rest: object,
     ) -> None:
-        command(template=SeedSpec(0, seconds, int(nodes) if nodes else None, without, mode, ops, dense), **rest)
+        voters = int(nodes) if nodes else None
+        command(template=SeedSpec(0, seconds, voters, without, mode, ops, dense, training), **rest)
 
     for option in reversed(OPTIONS):
         wrapper = option(wrapper)
@@ -218,6 +221,8 @@ def _replay_command(spec: SeedSpec) -> str:
         parts.append(f"--mode {spec.mode}")
     if spec.is_dense:
         parts.append("--dense")
+    if spec.is_training:
+        parts.append("--training")
     if spec.without:
         parts.append(f"--without {','.join(sorted(spec.without))}")
     return " ".join(parts)

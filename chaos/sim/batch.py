@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Generator, Iterable
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from chaos.sim.dense import make_dense
@@ -31,6 +31,7 @@ class SeedSpec:
     mode: str | None = None
     ops_per_s: float = OPS_PER_S
     is_dense: bool = False
+    is_training: bool = False
 
     def plan(self) -> Plan:
         """Generate the seed's plan."""
@@ -42,6 +43,7 @@ class SeedSpec:
             mode=self.mode,
             ops_per_s=self.ops_per_s,
         )
+        plan = replace(plan, is_training=self.is_training)
         return make_dense(plan, self.without) if self.is_dense else plan
 
 

@@ -100,6 +100,8 @@ class Plan:
     priorities: tuple[int, ...] = ()
     leader_lease_ms: int = 2000
     settle_ms: int = 1000
+    is_training: bool = False
+    """Whether an endless loop with rollbacks runs in place of the submitters and workers."""
     faults: tuple[Fault, ...] = ()
 
     def as_json(self) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 from zlib import crc32
 
 from chaos.checkers.history import FinalState, History, Op, Violation
-from chaos.sim import history_check
+from chaos.sim import history_check, training_run
 from chaos.sim.admin_commands import send_admin_command
 from chaos.sim.clients import Client, LockHolder, Submitter, Worker
 from chaos.sim.disk import SimDisk
@@ -148,6 +148,7 @@ class World:
         self._election_monitor = ElectionMonitor(self)
         self._clients = self._make_clients()
         self._history_rng = self._rng("history")
+        self._training = training_run.TrainingRun(self._rng("training")) if plan.is_training else None
 
     def _rng(self, name: str) -> random.Random:
         return random.Random(f"{self.plan.seed} {name}")
@@ -160,7 +161,7 @@ class World:
         submitters = [Submitter(self, f"s{n}", self._rng(f"s{n}"), rate) for n in range(plan.submitters)]
         workers = [Worker(self, f"w{n}", self._rng(f"w{n}"), work_s) for n in range(plan.workers)]
         holders = [LockHolder(self, f"h{n}", self._rng(f"h{n}")) for n in range(plan.holders)]
-        return [*submitters, *workers, *holders]
+        return [*holders] if plan.is_training else [*submitters, *workers, *holders]
 
     # Running
 
@@ -200,12 +201,20 @@ class World:
             if self.monitors.violation is not None:
                 return False
             self._close_killed()
+            self._check_training()
             self._act_as_operator()
             self._note_repairs()
             healthy = [process for process in self._processes() if process.is_healthy]
             self._replication_monitor.check(healthy)
             self._election_monitor.check(healthy)
         return True
+
+    def _check_training(self) -> None:
+        for process in self._processes() if self._training is not None else ():
+            tables = process.replica.machine.tables
+            for fault in training_run.faults(tables):
+                self.monitors.violate("lineage", f"{process.node_id} after entry {tables.index}: {fault}")
+            self.counts["rollbacks"] = max(self.counts["rollbacks"], training_run.rollbacks(tables))
 
     def _act_as_operator(self) -> None:
         """Lift the quarantines that random worker failures have caused, and stand in for unreliable workers."""
@@ -219,7 +228,11 @@ class World:
             for _ in range(HISTORY_COMMANDS):
                 op = history_command(self._history_rng, leader.process.replica.machine.tables)
                 send_admin_command(leader, partial(_submit, op))
-        if has_unreliable_workers(self.plan) and self.is_submitting:
+        if self._training is not None:
+            tables = leader.process.replica.machine.tables
+            for op in self._training.commands(tables, is_over=not self.is_submitting):
+                send_admin_command(leader, partial(_submit, op))
+        elif has_unreliable_workers(self.plan) and self.is_submitting:
             for op in operator_commands(self.plan, leader.process.replica.machine.tables):
                 send_admin_command(leader, partial(_submit, op))
 

@@ -103,3 +103,16 @@ class Models(Subject):
     async def named(self, name: str, *, config: str | None = None) -> training.NamedModel:
         """The model that ``NAME@N`` or ``GAME@N`` stands for: generation N of an experiment, or of a game's own."""
         return await self._get("/training/generation", name=name, config=config)
+
+    async def generations(
+        self, config: str, *, first: int | None = None, limit: int | None = None
+    ) -> training.Generations:
+        """One page of its models with their origins, by default the newest. ``next`` is the next page's ``first``."""
+        return await self._get(f"/models/{part(config)}/generations", first=first, limit=limit)
+
+    async def rollback(
+        self, config: str, to: int, *, keep_games: bool = False, dry_run: bool = False, key: str | None = None
+    ) -> training.RolledBack:
+        """Go back to generation ``to``: its model and its trainer's state, without the games of later models."""
+        body = {"to": to, "keep_games": keep_games, "dry_run": dry_run}
+        return await self._write(f"/models/{part(config)}/rollback", body, key)

@@ -18,6 +18,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
+from ringraft.state.training.generations import ancestry_of
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.lines import read_lines, verdict_of
 from ringraft.training.history.results import Results
@@ -222,7 +223,10 @@ def _games_worn_out(training: Training) -> Problem | None:
 def _gate_rejects(training: Training) -> Problem | None:
     if training.loop is None or not training.is_running:
         return None
-    judged = (one.get("promoted") for one in reversed(unpacked_map(training.loop.report).get("history", ())))
+    # The gates that a rollback cancelled or overruled say nothing about the run that goes on.
+    since = max((one.newest for one in ancestry_of(training.tables, training.key).rollbacks), default=-1)
+    history = reversed(unpacked_map(training.loop.report).get("history", ()))
+    judged = (one.get("promoted") for one in history if one.get("number", 0) > since)
     count = sum(one is False for one in takewhile(lambda promoted: not promoted, judged))
     return _rejections(training, count)
 
@@ -238,7 +242,7 @@ def _way_on(training: Training) -> str:
     stop = f"ringraft loop pause {training.loop.loop_id}" if training.loop else "ringraft campaign pause ID"
     return (
         f"look at ringraft elo progress --config {training.key} and the losses; lower the learning rate, search more "
-        f"or enlarge the network, or stop paying with {stop}"
+        f"or enlarge the network, go back with ringraft model rollback, or stop paying with {stop}"
     )
 
 

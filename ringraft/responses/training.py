@@ -251,11 +251,13 @@ class Imported(TypedDict):
     dataset: str
     added: int
     offset: int
+    warnings: NotRequired[list[str]]
 
 
 class DatasetDeleted(TypedDict):
     status: Literal["deleting", "deleted"]
     dataset: str
+    warnings: NotRequired[list[str]]
 
 
 class NamedModel(TypedDict):

@@ -41,6 +41,7 @@ from ringraft.state.training.decide import (
     generation,
     loop,
     promotion,
+    rollback,
     volume,
 )
 
@@ -49,7 +50,7 @@ Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, voter),
-    *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion),
+    *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion, rollback),
     *(pool, schedule, notice, volume),
 )
 """The modules that have functions marked ``@decides``."""

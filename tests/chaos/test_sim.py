@@ -53,3 +53,10 @@ def test_forks_and_restores_among_faults_cause_no_violation(seed: int, monkeypat
     result = simulate(SeedSpec(seed, 20.0, 3))
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --nodes 3 --timeline"
     assert any(one.forked_from for one in seen[-1].ancestries.values()) and seen[-1].game_histories
+
+
+@pytest.mark.parametrize("seed", sampled(range(10), usual=[0]))
+def test_a_loop_with_rollbacks_keeps_to_one_line(seed: int) -> None:
+    result = simulate(SeedSpec(seed, 40.0, 3, is_training=True))
+    assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 40 --nodes 3 --training --timeline"
+    assert result.counts["rollbacks"] or seed, "the usual seed has rollbacks"

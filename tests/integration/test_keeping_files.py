@@ -1,18 +1,15 @@
 """A training run that loses every disk and comes back from a backup with files, and voters whose disks are full."""
 
 import json
-import shutil
 
 import pytest
 
-from tests import forking
 from tests.integration.cluster import Cluster
+from tests.integration.commands import SECRET, SECURED, answer, cli, restore
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
 
-SECRET = "s" * 32
-SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
 GAME = """
 name: toy
 selfplay: {command: [sh, play.sh, "{seed}", "{out}"]}
@@ -25,31 +22,6 @@ SCRIPTS = {
     "train.sh": """echo x >> "$1/trainings"; { wc -l < "$1/trainings"; xargs cat < "$2"; } > "$3/model.txt" """,
     "match.sh": """echo "{\\"wins\\": $1, \\"draws\\": 0, \\"losses\\": 0}" """,
 }
-
-
-def cli(cluster, *words):
-    addresses = ",".join(node.url for name, node in cluster.nodes.items() if name.startswith("n"))
-    environment = forking.clean_environment() | {"RINGRAFT_ADDR": addresses, "RINGRAFT_TOKEN": SECRET}
-    return forking.run("ringraft", *map(str, words), environment=environment, timeout_s=120)
-
-
-def answer(cluster, *words, code=0):
-    ran = cli(cluster, *words, "--json")
-    assert ran.returncode == code, ran.stderr
-    return json.loads(ran.stdout)
-
-
-def restore(cluster, backup, *words):
-    """Erase every data directory, and start the voters from the backup."""
-    cluster.close()
-    for name in cluster.nodes:
-        shutil.rmtree(cluster.directory / name, ignore_errors=True)
-    cluster.nodes.pop("w1", None)
-    place = lambda name: ("--data-dir", cluster.directory / name, "--node-id", name, "--peers", cluster.peers)  # noqa: E731
-    runs = [cli(cluster, "backup", "restore", backup, *place(name), *words) for name in cluster.nodes]
-    assert [ran.returncode for ran in runs] == [0] * len(runs), runs[0].stderr
-    cluster.start()
-    return runs[0].stderr
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ nodes = st.sampled_from(["n1", "n2"])
 data_ids = st.sampled_from(["d1", "d2"])
 bases = st.integers(0, 4)
 payloads = st.sampled_from([b"\x80", msgpack.packb({"games": 4})])
+results = payloads | st.sampled_from([msgpack.packb({"model": digit * 64}) for digit in "012"])
 reports = payloads | st.just(msgpack.packb({"files": ["ab"]}))
 tokens = st.builds(
     lambda index, position: index * TOKENS_PER_ENTRY + position, st.integers(1, 40), st.sampled_from([0, 0, 1])
@@ -71,7 +72,7 @@ verbs: st.SearchStrategy[Any] = st.one_of(
         st.lists(st.builds(ops.LeaseRef, names, tokens, st.none() | reports, st.booleans())).map(tuple),
     ),
     st.builds(
-        ops.Complete, names, tokens, payloads, st.none(), st.lists(items, max_size=2).map(tuple), st.none() | items
+        ops.Complete, names, tokens, results, st.none(), st.lists(items, max_size=2).map(tuple), st.none() | items
     ),
     st.builds(ops.CompleteBatch, st.lists(st.builds(ops.Complete, names, tokens), min_size=1, max_size=3).map(tuple)),
     st.builds(ops.Fail, names, tokens, st.just("it broke"), st.booleans()),
@@ -105,6 +106,8 @@ verbs: st.SearchStrategy[Any] = st.one_of(
     st.builds(ops.RevokeToken, st.sampled_from(["t1", "t2"])),
     st.builds(ops.PinFile, st.sampled_from([bytes(32), bytes(range(32))])),
     st.builds(ops.UnpinFile, st.sampled_from([bytes(32), bytes(range(32))])),
+    st.builds(ops.PromoteModel, st.just("hex8_2p"), st.sampled_from([b"", bytes(32), bytes(range(32))])),
+    st.builds(ops.RollBack, st.just("hex8_2p"), st.integers(1, 3), st.booleans()),
     st.builds(ops.DrainNode, st.sampled_from(["w1", "w2"])),
     st.builds(ops.UndrainNode, st.sampled_from(["w1", "w2"])),
     st.builds(ops.SetNodeLimits, st.tuples(st.tuples(st.sampled_from(["n1", "*"]), st.just("selfplay"), limits))),

@@ -20,6 +20,7 @@ from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
+from ringraft.problems.lineage import of_lineages
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
@@ -77,6 +78,7 @@ def include_sources(service: Service) -> None:
         files=lambda tables: of_files(service, tables),
         pools=lambda tables: of_pools(tables, pools.problems_and_waits(), node.settings.notify),
         training=of_training,
+        lineages=of_lineages,
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,
     )

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from ringraft.api.server import game_catalog, item_warnings, model_names, run_items, strictjson
+from ringraft.api.server import game_catalog, item_warnings, lineage_warnings, model_names, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched
@@ -340,10 +340,15 @@ class Submission:
         faults = self._warning_faults(body, config)
         return [*map(item_warnings.as_text, faults)] if faults else []
 
+    def _lineage_warnings(self, added: Added, body: Body) -> list[str]:
+        is_training = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) == "training"
+        tables = self.tables() if is_training else None
+        return [] if tables is None else lineage_warnings.of_item(tables, added["work_id"])
+
     def _added(self, value: Added, machine: Machine, body: Body) -> Added:
         if value["status"] != "added":
             return value
-        warnings = self._warnings(body)
+        warnings = self._warnings(body) + self._lineage_warnings(value, body)
         if not warnings and "warnings" in value and body.keys() <= self._item_fields:
             return value
         warnings += (*value.get("warnings", ()), *_typo_warnings(body), *_clash_warnings(body))
@@ -356,9 +361,15 @@ class Submission:
         warnings: list[str] = []
         for answer, item in zip(value["items"], body["items"], strict=True):
             if answer["status"] == "added":
-                own = (item["work_type"], item.get("config"), item.get("depends_on"), item.get("not_before"))
+                own = (
+                    item["work_type"],
+                    item.get("config"),
+                    item.get("depends_on"),
+                    item.get("not_before"),
+                    item.get("game_dataset"),
+                )
                 if own != like:
-                    like, warnings = own, self._warnings(item)
+                    like, warnings = own, self._warnings(item) + self._lineage_warnings(answer, item)
                 answer = {**answer, "warnings": [*warnings, *answer.get("warnings", ())]} if warnings else answer
             answers.append(answer)
         return {**value, "items": answers}

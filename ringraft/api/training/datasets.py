@@ -6,6 +6,7 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import cast
 
+from ringraft.api.server import lineage_warnings
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
@@ -247,7 +248,15 @@ async def change(call: Call) -> Imported | DatasetDeleted:
         await at_leader(call)
     key = key_of(call)
     op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
-    return cast("Imported | DatasetDeleted", await commit(call, Command(op)))
+    tables = call.node.replica.machine.tables
+    if isinstance(op, ImportGames):
+        warnings = lineage_warnings.of_state_import(tables, key, op.state)
+    else:
+        warnings = lineage_warnings.of_deletion(tables, key)
+    done = await commit(call, Command(op))
+    if isinstance(op, ImportGames) and op.best and not op.state:
+        warnings = lineage_warnings.of_promotion(call.node.replica.machine.tables, key, op.best)
+    return cast("Imported | DatasetDeleted", done | ({"warnings": warnings} if warnings else {}))
 
 
 ITEM_EXAMPLE = {"games": 20, "rows": 800, "time_ms": 1769860800000, "files": [{"sha256": "2d" * 32, "bytes": 9}]}

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import msgpack
 
+from ringraft.api.server import lineage_warnings
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -23,7 +24,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.responses.parts import Json
-from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow
+from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.model import LOOP_PREFIX, Command
 from ringraft.state.payloads import unpacked_map
@@ -66,6 +67,17 @@ class Loops(plans.Plans):
 
     def __init__(self) -> None:
         super().__init__(KIND)
+
+    async def start(self, call: Call) -> PlanStarted:
+        """Start a loop."""
+        started, tables = await super().start(call), call.node.replica.machine.tables
+        if (record := tables.loops.get(started["id"])) is not None:
+            config = settings_of(record)
+            takes_best = bool(record.order or record.experiment) or Game.of(config).description.loops_take_best
+            started["warnings"] += lineage_warnings.of_trainer(
+                tables, record.key, record.loop_id, config, takes_best=takes_best
+            )
+        return started
 
     def _needs_leader(self, body: Body) -> bool:
         return True

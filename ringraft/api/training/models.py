@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.server import model_names
+from ringraft.api.server import lineage_warnings, model_names
 from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import variants
-from ringraft.api.training.dataset_names import NAMES_SHOWN
 from ringraft.api.training.datasets import why_no_windows
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import NAME, Checker, Fault, Field, Nullable, Object
 from ringraft.games.arguments import CONTENT, NAMED_MODEL
 from ringraft.responses.parts import Items
@@ -59,7 +58,10 @@ async def promote(call: Call) -> Promoted:
         call.body = model_names.resolved(call.node.replica.machine.tables, call.body, call.body["config"], faults)
         if faults:
             raise problem_from_faults(faults)
-    return cast(Promoted, await commit_verb(call, PROMOTE))
+    done = cast(Promoted, await commit_verb(call, PROMOTE))
+    tables = call.node.replica.machine.tables
+    best = tables.configs[done["config"]].model if done["config"] in tables.configs else b""
+    return {**done, "warnings": lineage_warnings.of_promotion(tables, done["config"], best)}
 
 
 async def models(call: Call) -> Items[Models]:
@@ -88,11 +90,7 @@ def _experiments(tables: Tables) -> dict[str, list[str]]:
 async def model(call: Call) -> Models:
     """Return the models of one variant."""
     tables = call.node.replica.machine.tables
-    name, shared = variants.model_key(tables, call.params["config"]), _experiments(tables)
-    experiments = shared.get(name.partition(SEPARATOR)[0], [])
-    if not variants.is_used(tables, name):
-        hint = f"; its game has the experiments {', '.join(experiments[:NAMES_SHOWN])}" if experiments else ""
-        raise Problem("not_found", f"{name} has no games or models{hint}")
+    name, shared = variants.used_key(tables, call.params["config"]), _experiments(tables)
     found = tables.configs.get(name) or ConfigRecord(name)
     earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)
@@ -149,5 +147,6 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The model is promoted. New items use it.", Promoted)],
               problems=("not_found", "idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
               body_example={"config": "hex8_2p", "model": "0f" * 32},
-              doc="Use this, for example, to roll back to an earlier model."),
+              doc="The trainings and gates in flight that would replace it are `cancelled`, and loops and campaigns go "
+                  "on from it. A trainer's state stays as it is, which `warnings` says; `rollback` restores that too."),
     ]  # fmt: skip

@@ -11,6 +11,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
 
 VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
+NAMES_SHOWN = 10
 WHAT = "A game or a variant, and after a colon an experiment: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
 
 
@@ -43,3 +44,14 @@ def model_key(tables: Tables, given: str) -> str:
 def is_used(tables: Tables, key: str) -> bool:
     """Whether a variant or an experiment has games or models."""
     return key in tables.configs or key in tables.lineages or key in tables.datasets
+
+
+def used_key(tables: Tables, given: str) -> str:
+    """Like ``model_key``, for a variant or an experiment that has games or models. Raises Problem."""
+    key = model_key(tables, given)
+    if not is_used(tables, key):
+        prefix = key.partition(SEPARATOR)[0] + SEPARATOR
+        others = sorted(one for one in {*tables.configs, *tables.lineages, *tables.datasets} if one.startswith(prefix))
+        hint = f"; its game has the experiments {', '.join(others[:NAMES_SHOWN])}" if others else ""
+        raise Problem("not_found", f"{key} has no games or models{hint}")
+    return key

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, item_warnings, model_names, run_items
+from ringraft.api.server import game_catalog, item_warnings, lineage_warnings, model_names, run_items
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -31,6 +31,7 @@ from ringraft.state.records import CampaignOrder
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.view import unpacked
 from ringraft.training import catalog
@@ -124,7 +125,13 @@ class Campaigns:
         """Create a campaign."""
         op = self._order(call.body, call.principal)
         created: CampaignCreated = await commit(call, call.command(self._create, op), self._create)
-        return {**created, "warnings": _warnings(call.node.replica.machine.tables, op.order)}
+        tables, order = call.node.replica.machine.tables, op.order
+        warnings = _warnings(tables, order)
+        if order.games is not None:
+            warnings += lineage_warnings.of_trainer(
+                tables, key_of(order), created["campaign_id"], unpacked(order.config)
+            )
+        return {**created, "warnings": warnings}
 
     async def control(self, call: Call) -> CampaignChanged:
         """Pause, resume or cancel a campaign, or change its target."""

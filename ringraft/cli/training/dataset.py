@@ -23,6 +23,7 @@ from ringraft.cli.support.output import (
     render,
     wants_document,
 )
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confirmation, listed
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
@@ -207,6 +208,7 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
         source = read_source(**given)
     with local_files(), count_bar("items") as progress:
         done = await upload(target.client, _named(game, name), source, progress, may_replace=replace, any_game=any_game)
+    warn(done["warnings"])
     more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
     render(done, f"{done['dataset']}: imported {', '.join([games_in_files(done), *more])}{before}")
@@ -218,9 +220,10 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
 @YES
 @cluster_command
 async def delete(target: Target, game: str, name: str | None, yes: bool) -> None:
-    """Forget the games and the trainer's state.
+    """Forget the games and the trainer's states.
 
-    Their files then expire. The models and ratings stay. Cancel the dataset's loops and campaigns first.
+    Their files then expire, and no rollback brings them back. The models and ratings stay.
+    Cancel the dataset's loops and campaigns first.
 
     \b
     Examples:
@@ -229,4 +232,5 @@ async def delete(target: Target, game: str, name: str | None, yes: bool) -> None
     if not yes:
         ask_confirmation(f"Forget the games and the trainer's state of {name or game}?")
     done = await Datasets(target.client).delete(_named(game, name))
+    warn(done.get("warnings", ()))
     render(done, f"{done['dataset']} is deleted")

@@ -226,7 +226,7 @@ async def upload(
     others["state"] = source.state and await _put_state(client, source.state)
     if not may_replace:
         await _refuse_to_replace(client, begun["dataset"], {**others, **dict.fromkeys(source.named)})
-    await send(**others)
+    warnings = (await send(**others)).get("warnings", [])
     for some in _requests(new):
         progress(offset, len(source.items))
         await send(offset=offset, items=await asyncio.gather(*map(sent, some)))
@@ -239,6 +239,7 @@ async def upload(
         "skipped": sum(len(one.files) for one in source.items[: begun["offset"]]),
         "model": others["model"],
         "state": others["state"] is not None,
+        "warnings": warnings,
     }
 
 

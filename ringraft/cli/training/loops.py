@@ -18,6 +18,7 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Commands, Rows
 from ringraft.cli.training import plans
 from ringraft.cli.training.agents import HASH_CHARS
+from ringraft.cli.training.generations import ranges_text
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 from ringraft.client.plans import ENDED, Loops
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 EXAMPLE_ID = "loop-3f9c2a71b0d4"
 SAME = "same as the best"
+ABANDONED = "abandoned"
 ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
@@ -62,6 +64,8 @@ def _advance(report: Report) -> tuple[int, int | None, str]:
 
 
 def _outcome(entry: Report) -> str:
+    if entry.get("is_abandoned"):
+        return ABANDONED
     return "promoted" if entry["promoted"] else SAME if entry["model"] == entry.get("against") else "rejected"
 
 
@@ -95,6 +99,7 @@ def _shown(report: Report) -> Report:
             key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
         },
         "final": final and {"result": record_text(final), "score": final["score"]["value"], "errors": final["errors"]},
+        "abandoned": f"generations {ranges_text(report['abandoned'])}" if report.get("abandoned") else None,
         "use": report.get("use") and use_text(report["use"]),
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
         "stronger": verdict and verdict_text(verdict),
@@ -156,7 +161,8 @@ KIND = plans.Kind(
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     (Rows("history", {"GENERATION#": _number, "GAMES#": "games", "MODEL": lambda row: row["model"][:HASH_CHARS],
                       "GATE SCORE#": "score", "GATE ELO#": plans.interval_cell("elo"),
-                      "!PROMOTED": lambda row: SAME if _outcome(row) == SAME else bool(row["promoted"]),
+                      "!PROMOTED": lambda row: _outcome(row) if _outcome(row) in (SAME, ABANDONED) else
+                                   bool(row["promoted"]),
                       "+SHA-256": "model"}),),
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
 )  # fmt: skip

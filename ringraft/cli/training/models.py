@@ -16,9 +16,11 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, render, wants_document
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.training.generations import cancelled_text, named, print_generations, ranges_text, rollback, with_name
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
 from ringraft.client import ClientError
 from ringraft.client.files import Files
@@ -51,6 +53,8 @@ BEST = Rows(
     {
         "CONFIG": "config",
         "!MODEL": lambda row: row["model"] or NONE,
+        "?GENERATION#": lambda row: row.get("generation"),
+        "?ABANDONED": lambda row: ranges_text(row.get("abandoned", ())) or None,
         "PROMOTED": lambda row: ago(row["promoted_at"]),
         "?BY": "promoted_by",
         "PROMOTIONS#": "promotions",
@@ -61,15 +65,32 @@ BEST = Rows(
 
 
 @model.command("list")
+@click.argument("game", required=False, shell_complete=completion.configs)
+@with_name
+@click.option("--first", type=click.IntRange(1, 1 << 40), metavar="N", help="Begin with this generation.")
 @cluster_command
 @watchable
-async def list_models(target: Target) -> None:
-    """List the best model of each game variant.
+async def list_models(target: Target, game: str | None, name: str | None, first: int | None) -> None:
+    """List the best model of each game variant, or the generations of one.
+
+    With GAME, it shows the newest 100 generations: which one each comes from, the game's version, the node that trained
+    it, the games in its window, and whether its trainer's state is kept for a rollback.
 
     \b
     Examples:
       ringraft model list
+      ringraft model list hex8 --name baseline
     """
+    if game is not None:
+        found = await Models(target.client).get(named(game, name))
+        page = await Models(target.client).generations(found["config"], first=first)
+        own = {field: found.get(field) for field in ("config", "generation", "abandoned", "kept_states")}
+        older = [one for one in found.get("kept_states", ()) if page["items"] and one < page["items"][0]["generation"]]
+        hint = f"states are also kept for generations {', '.join(map(str, older))}" if older else ""
+        render({**own, **page}, print_generations, hint)
+        return
+    if name is not None or first is not None:
+        raise click.UsageError("--name and --first need a GAME")
     rows = [dict(row) for row in await Models(target.client).all()]
     if not wants_document():
         await _count_copies(target.client, rows)
@@ -141,8 +162,10 @@ async def _expanded(client: Client, prefix: str) -> str:
 async def promote(target: Target, config: str, sha256: str) -> None:
     """Make a model the best one, without evaluating it.
 
-    Use this to go back to an earlier model. A file or directory is uploaded first. With "none", the variant has no
-    best model. A hash may be shortened to 8 characters.
+    Trainings and gates in flight that would replace it are cancelled, and loops and campaigns go on from it. The games
+    and a trainer's {state} stay as they are, so such a trainer's next model undoes this; "model rollback" goes back for
+    good. A file or directory is uploaded first. With "none", the variant has no best model. A hash may be shortened to
+    8 characters.
 
     \b
     Examples:
@@ -162,7 +185,12 @@ async def promote(target: Target, config: str, sha256: str) -> None:
         message = f"no node has the file {sha256}; nothing was promoted. Give the model's path to upload it"
         raise CommandFailed(ExitCode.NOT_FOUND, message)
     done = await Models(target.client).promote(config, None if sha256 == NONE else sha256)
-    render(done, f"{done['config']}: the best model is now {sha256}")
+    warn(done.get("warnings", ()))
+    stopped = f"; cancelled {cancelled_text(done['cancelled'])}" if done.get("cancelled") else ""
+    render(done, f"{done['config']}: the best model is now {sha256}{stopped}")
+
+
+model.add_command(rollback)
 
 
 @click.command()

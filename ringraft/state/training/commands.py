@@ -146,6 +146,19 @@ class PromoteModel(Op):
         return GROUP_WEIGHT
 
 
+@command("roll_back", since=8, is_keyed=True)
+class RollBack(Op):
+    """Take a variant or an experiment back to a generation. Result: ``{status: rolled_back|unchanged, ...}``."""
+
+    key: str
+    to: int
+    keeps_games: bool = False
+    by: str = ""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
 @command("recall_models", since=7)
 class RecallModels(Op):
     """Supply the models that were the best of a variant before version 7. Result: ``{status: recalled}``."""

@@ -82,6 +82,12 @@ def kept(tables: TrainingTables, key: str) -> list[int]:
     return [number for _, number in ancestry_of(tables, key).kept]
 
 
+def would_restart(tables: TrainingTables, key: str) -> bool:
+    """Whether a training with ``{state}`` would find none, although earlier generations were trained here."""
+    last, dataset = generation(tables, key, head(tables, key)), tables.datasets.get(key)
+    return not (dataset is not None and dataset.state) and last is not None and bool(last.has_state or last.work_id)
+
+
 def to_go_on_from(tables: TrainingTables, key: str, number: int) -> GenerationRecord | Rejected:
     """The generation, if a rollback or a fork can go on from it. A refusal names the nearest ones that can."""
     ancestry, found = ancestry_of(tables, key), generation(tables, key, number)

@@ -51,3 +51,8 @@ def branches_view(tables: Tables, key: str) -> Branches:
             for one in generations.ancestry_of(tables, key).rollbacks
         ],
     }  # fmt: skip
+
+
+def rollback_line(key: str, generation: int | str) -> str:
+    """The command, quoted for a message."""
+    return f"'ringraft model rollback {key} --to {generation}'"

@@ -181,6 +181,7 @@ EVERY_OP_SINCE_7 = (
 """The commands that version 7 introduced or gave a new field."""
 
 EVERY_OP_SINCE_8 = (
+    ops.RollBack("nim_2p:a", 40, True, "ada"),
     ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
     ops.MoveSchedule("nightly", 5, 9000, 8000),
     ops.RestoreGame("nim", 1, "dev"),

@@ -138,7 +138,7 @@ def with_trained(
     after: DatasetRecord = others.get(("dataset", key), before) or DatasetRecord(key, 0)
     resumes = new.has_state and before is not None and bool(before.state)
     if new.has_state:
-        ledger.ancestry = _with_mixing(tables, ledger.ancestry, item, end, resumes=resumes)
+        ledger.ancestry = _with_mixing(tables, ledger.ancestry, item, end)
     if model is None:
         return ledger.records()
     if resumes:
@@ -174,15 +174,12 @@ def with_trained(
     return ledger.records()
 
 
-def _with_mixing(
-    tables: TrainingTables, ancestry: AncestryRecord, item: Item, end: End, *, resumes: bool
-) -> AncestryRecord:
+def _with_mixing(tables: TrainingTables, ancestry: AncestryRecord, item: Item, end: End) -> AncestryRecord:
     """Note a training that changed the state of another's run, or that found none although the run had models."""
     head, known = generations.head(tables, ancestry.key), ancestry.mixing
-    trainers, last = trainers_of(tables, ancestry.key), generations.generation(tables, ancestry.key, head)
+    trainers = trainers_of(tables, ancestry.key)
     is_foreign = bool(trainers) and trainers[0] != trainer_of(tables, item)
-    is_fresh = not resumes and last is not None and bool(last.has_state or last.work_id)
-    if not (is_foreign or is_fresh):
+    if not (is_foreign or generations.would_restart(tables, ancestry.key)):
         return ancestry
     if known is not None and end.wall_ms - known.wall_ms < MIXING_SHOWN_MS:
         head = known.after

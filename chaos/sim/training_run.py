@@ -1,0 +1,117 @@
+"""An endless loop with a trainer's state, its workers, and an owner who keeps rolling it back.
+
+Each file's hash says what it was made from, so ``faults`` needs no second model of the state machine. Its first half
+names the attempt that made it. The second half of a model or a state names the state that the training read, and that
+of a file of games names the model that played.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.state import commands as ops
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.records import ACTIVE, CampaignOrder, EndlessOrder, Item
+from ringraft.state.tables import Tables
+from ringraft.state.training import datasets, generations
+
+KEY: Final = "toy_2p"
+LOOP: Final = "loop-toy"
+HALF: Final = 16
+NOTHING: Final = bytes(HALF)
+SLOTS: Final = 5
+GAME: Final = ops.AddGame("toy", bytes(32), ("random",), (), b"\x80", has_state=True)
+PLAY: Final = CampaignOrder("selfplay", b"\x80", KEY, max_attempts=99, item_units=1, takes_best=True, loop=LOOP)
+TRAIN: Final = replace(PLAY, work_type="training", games=2, window=1, window_games=8)
+ORDER: Final = EndlessOrder(PLAY, TRAIN, msgpack.packb({"planner": "gauntlet", "promote": True}), b"\x80", 2)
+
+
+class TrainingRun:
+    """Creates commands from a view of the state. They may be lost, late or applied to a newer state."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
+        self._results: dict[int, ops.Complete] = {}
+        """By fencing token: what each attempt will report, from what it read when it began."""
+
+    def commands(self, tables: Tables, *, is_over: bool = False) -> Iterator[ops.Op]:
+        rng = self._rng
+        if LOOP not in tables.loops:
+            yield from () if is_over else (GAME, ops.StartLoop(LOOP, b"\x80", ORDER))
+            return
+        if is_over:
+            yield from () if tables.loops[LOOP].has_ended else (ops.ControlLoop(LOOP, "cancel"),)
+            return
+        leased = [tables.items[name] for name in sorted(tables.indexes.leases.get("trainer", ()))]
+        for item in leased:
+            assert item.grant is not None
+            if item.grant.token not in self._results:
+                self._results[item.grant.token] = self._result(tables, item, item.grant.token)
+        yield from self._owner(tables)
+        for token in [token for token in self._results if rng.random() < 0.7]:
+            yield self._results.pop(token)
+        yield ops.Claim("trainer", None, max(1, SLOTS - len(leased)), 5000, None)
+
+    def _owner(self, tables: Tables) -> Iterator[ops.Op]:
+        rng, kept = self._rng, generations.kept(tables, KEY)
+        if tables.loops[LOOP].state != ACTIVE:
+            yield ops.ControlLoop(LOOP, "resume")
+        elif rng.random() < 0.03:
+            yield ops.ControlLoop(LOOP, "pause")
+        if len(kept) > 1 and rng.random() < 0.08:
+            yield ops.RollBack(KEY, rng.choice([*kept, *kept, kept[0] + 1]))
+
+    def _result(self, tables: Tables, item: Item, token: int) -> ops.Complete:
+        new, own = item.spec.new, token.to_bytes(HALF, "big")
+        config, state = unpacked_map(new.config), None
+        result: dict[str, Any] = {"state": "done"}
+        if new.work_type == "selfplay":
+            result = {"games": 1, "sha256": own.hex() + config.get("model", NOTHING.hex())[: 2 * HALF]}
+        elif new.work_type == "training":
+            read = tables.datasets[KEY].state
+            made = own + (read[0][:HALF] if read else NOTHING)
+            result, state = {"model": made.hex()}, ((made,), 1)
+        elif self._rng.random() < 0.8:
+            best = tables.configs[KEY].model.hex() if KEY in tables.configs else ""
+            result["promote"] = {"model": config["candidate"], "over": best}
+        return ops.Complete(item.spec.work_id, token, msgpack.packb(result), trainer_state=state)
+
+
+def rollbacks(tables: Tables) -> int:
+    return generations.ancestry_of(tables, KEY).choices
+
+
+def faults(tables: Tables) -> Iterator[str]:
+    """How the state breaks the promises of generations and rollbacks."""
+    own = {number: tables.generations[KEY, number] for number in generations.numbers(tables, KEY)}
+    if not own:
+        return
+    by_name = {one.model[:HALF]: one for one in own.values()}
+    dataset, line = tables.datasets[KEY], {NOTHING}
+    name = dataset.state[0][:HALF]
+    while name != NOTHING:
+        line.add(name)
+        name = by_name[name].model[HALF:]
+    for number, one in own.items():
+        read = by_name.get(one.model[HALF:])
+        if one.parent != (read.number if read else 0):
+            yield f"generation {number} shows the parent {one.parent}, but resumed another's state"
+        if generations.is_abandoned(tables, KEY, number) == (one.model[:HALF] in line):
+            yield f"the trainer's state and the abandoned branches disagree about generation {number}"
+        if one.state not in ((), (one.model,)):
+            yield f"generation {number} keeps another's state"
+    if (tables.configs[KEY].model[:HALF] or NOTHING) not in line:
+        yield "the best model is on an abandoned branch"
+    usable = {one.files[0][0] for _, one in datasets.kept(tables, dataset, 0, dataset.totals[0])}
+    for _, played in datasets.listed(tables, dataset, 0, dataset.totals[0]):
+        if ((file := played.files[0][0]) in usable) != (file[HALF:] in line):
+            yield f"the games of {played.origin.work_id} are {'in' if file in usable else 'out of'} the window"
+    for item in (tables.items[name] for name in tables.indexes.loop_items.get(LOOP, ())):
+        config = unpacked_map(item.spec.new.config)
+        if (bytes.fromhex(config.get("candidate") or config.get("model") or "")[:HALF] or NOTHING) not in line:
+            yield f"{item.spec.work_id} goes on with an abandoned model"

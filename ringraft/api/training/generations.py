@@ -1,0 +1,117 @@
+"""Routes of generations: where each model of a variant or an experiment comes from, and going back to one."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import cast
+
+from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.query import PAGE_MAX
+from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.api.training import variants
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
+from ringraft.responses.training import Generations, RolledBack
+from ringraft.state.commands import RollBack
+from ringraft.state.model import Done, Rejected
+from ringraft.state.queue.decision import EntryContext
+from ringraft.state.records import GenerationRecord
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.decide.rollback import roll_back
+from ringraft.state.training.generations import GENERATIONS_SINCE
+from ringraft.training.history.generations import generation_view
+
+PAGE_DEFAULT = 100
+GENERATION = Integer(1, INTEGER_MAX)
+BODY = Object(
+    {
+        "to": Field(GENERATION, "The generation to go on from.", required=True, refers=True),
+        "keep_games": Field(Boolean(), "Do not exclude the games that later models played."),
+        "dry_run": Field(Boolean(), "Only say what would change."),
+    }
+)
+VERB = Verb("rollback", Role.DEVELOPER, True, False, Checker(BODY))
+
+
+async def list_generations(call: Call) -> Generations:
+    """Return a page of generations, oldest first."""
+    tables = call.node.replica.machine.tables
+    key, limit = variants.used_key(tables, call.params["config"]), call.query.get("limit", PAGE_DEFAULT)
+    numbers = generations.numbers(tables, key)
+    at = bisect_left(numbers, call.query["first"]) if "first" in call.query else max(0, len(numbers) - limit)
+    rows = [generation_view(tables, tables.generations[key, number]) for number in numbers[at : at + limit]]
+    return {"items": rows, "next": numbers[at + limit] if at + limit < len(numbers) else None}
+
+
+async def rollback(call: Call) -> RolledBack:
+    """Go back to a generation. A dry run asks the same decider, and commits nothing."""
+    if call.node.replica.machine.tables.version < GENERATIONS_SINCE:
+        raise Problem("upgrading", "a rollback needs release 0.4 on every voter: upgrade them first")
+    await at_leader(call, Consistency.LINEARIZABLE)
+    await at_leader(call)
+    tables, body = call.node.replica.machine.tables, call.body
+    key, is_dry = variants.used_key(tables, call.params["config"]), bool(body.get("dry_run"))
+    op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name)
+    warnings = [] if (target := generations.generation(tables, key, op.to)) is None else _checked(call, target)
+    if is_dry:
+        decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
+        if isinstance(decision, Rejected):
+            raise Problem(decision.code, decision.detail, members=decision.members)
+        assert isinstance(decision.outcome, Done)
+        answer = decision.outcome.value
+    else:
+        answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
+    return cast(RolledBack, {**answer, "dry_run": is_dry, "warnings": warnings})
+
+
+def _checked(call: Call, target: GenerationRecord) -> list[str]:
+    """Return the warnings about a generation's files. Raises Problem if its model or its state is known to be gone."""
+    node, name = call.node, f"generation {target.number} of {target.key}"
+    if (replicator := node.replicator) is not None:
+        lost, model = replicator.missing.files, target.model.hex()
+        if any(sha256.hex() in lost for sha256 in target.state):
+            others = ", ".join(str(one) for one in generations.kept(node.replica.machine.tables, target.key))
+            raise Problem("conflict", f"a file of the trainer's state of {name} is lost; states are kept for {others}")
+        is_listed = replicator.has_settled() and not replicator.untracked
+        is_found = replicator.catalog.holders(model) is not None or (
+            node.objects and node.objects.size(model) is not None
+        )
+        if model in lost or (is_listed and not is_found and not _is_protected(node.replica.machine.tables, target)):
+            fix = "upload it with 'ringraft data put FILE', or choose a generation that was the best"
+            raise Problem("conflict", f"no node has the model {model} of {name} any more: {fix}")
+    data = node.settings.data
+    retention_s = data.retention_s if data.games_retention_s is None else data.games_retention_s
+    if node.clock.wall_ms() - target.wall_ms > 1000 * retention_s:
+        return [f"the games of {name} are older than data.games_retention_s, so the next windows may lack some files"]
+    return []
+
+
+def _is_protected(tables: Tables, one: GenerationRecord) -> bool:
+    """Whether a model cannot have expired. It may be so new that no node has announced it yet."""
+    best, lineage = tables.configs.get(one.key), tables.lineages.get(one.key)
+    protected = (*((best.model, *best.former) if best else ()), *(lineage.models if lineage else ()))
+    return bool(one.state) or one.model in protected
+
+
+def routes() -> list[Route]:
+    named = {"config": Field(NAME, variants.WHAT)}
+    return [
+        Route("GET", "/models/{config}/generations", list_generations, (Role.READER,),
+              "List the generations of a variant", "training",
+              answers=[Answer(200, "Oldest first. `next` is the next page's `first`.", Generations)],
+              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
+              query={"first": Field(GENERATION, "The first generation. Default: the page ends with the newest."),
+                     "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {PAGE_DEFAULT}.")},
+              doc="A generation descends from `parent_generation` of `parent_config`, whose model is `parent`, "
+                  "`through` the trainer's state or the model that its training was given. `version` is the game's."),
+        Route("POST", "/models/{config}/rollback", rollback, (Role.DEVELOPER,), "Go back to a generation", "training",
+              answers=[Answer(200, "`cancelled` counts items by work type.", RolledBack)],
+              problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "upgrading"), path_fields=named,
+              writes=True, body=BODY, body_example={"to": 40},
+              doc="The generation becomes the best model, and the trainer's state becomes what its training left. "
+                  "Later generations are abandoned, and their games excluded. If that state is no longer kept, the "
+                  "error has the `nearest` generations that have one."),
+    ]  # fmt: skip

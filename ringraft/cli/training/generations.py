@@ -1,0 +1,106 @@
+"""``ringraft model rollback``, and the list of generations that ``model list GAME`` prints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import click
+
+from ringraft.cli.support import completion
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.output import ago, echo, plural, render
+from ringraft.cli.support.reasons import warn
+from ringraft.cli.support.request import Answer, Cell, Rows
+from ringraft.cli.training.agents import HASH_CHARS
+from ringraft.client.training import Models
+
+with_name = click.option("--name", help="The experiment. Default: the training without a name.")
+ITEM_WORDS = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
+
+
+def named(game: str, name: str | None) -> str:
+    if not game.strip("."):
+        raise click.UsageError(f"{game!r} is not a game; `ringraft game list` shows the known ones")
+    return game if name in (None, "-") else f"{game}:{name}"
+
+
+def ranges_text(ranges: Iterable[Mapping[str, int]]) -> str:
+    return ", ".join("-".join(map(str, dict.fromkeys((one["first"], one["last"])))) for one in ranges)
+
+
+def cancelled_text(counts: Mapping[str, int]) -> str:
+    return ", ".join(plural(count, ITEM_WORDS.get(kind, f"{kind} item")) for kind, count in sorted(counts.items()))
+
+
+def _parent(row: Mapping[str, Any], key: str) -> str | None:
+    if row["parent_generation"] is None:
+        return "a state from elsewhere" if row["through"] == "state" else row["parent"] and row["parent"][:HASH_CHARS]
+    return f"{'' if row['parent_config'] == key else row['parent_config'] + '@'}{row['parent_generation']}"
+
+
+def print_generations(found: Answer) -> None:
+    def note(row: Mapping[str, Any]) -> str:
+        words = {"best": row["generation"] == found["generation"], "abandoned": row["is_abandoned"]}
+        return ", ".join(word for word, holds in words.items() if holds)
+
+    columns: dict[str, Cell] = {
+        "!GENERATION#": "generation",
+        "MODEL": lambda row: row["model"][:HASH_CHARS],
+        "!FROM": lambda row: _parent(row, found["config"]),
+        "VERSION#": "version",
+        "NODE": "node",
+        "WINDOW#": lambda row: row["window"] and row["window"]["games"],
+        "!STATE": lambda row: "kept" if row["has_state"] else None if row["can_roll_back"] else "gone",
+        "CREATED": lambda row: ago(row["created_at"]),
+        "!NOTE": note,
+        "+SHA-256": "model",
+    }
+    Rows("items", columns, f"{found['config']} has no generations yet")(found)
+
+
+@click.command()
+@click.argument("game", shell_complete=completion.configs)
+@with_name
+@click.option("--to", required=True, type=click.IntRange(1, 1 << 40), metavar="N", help="The generation to go on from.")
+@click.option("--keep-games", is_flag=True, help="Do not exclude the games that later models played.")
+@click.option("--dry-run", is_flag=True, help="Only say what would change.")
+@cluster_command
+async def rollback(target: Target, game: str, name: str | None, to: int, keep_games: bool, dry_run: bool) -> None:
+    """Take a training back to an earlier generation.
+
+    That generation becomes the best model, the trainer's state becomes what its training left, and the games of later
+    models are excluded. Trainings and gates in flight are cancelled, and loops and campaigns go on from there. Nothing
+    is deleted, so a rollback to a later generation undoes it. "model list GAME" shows which states are kept.
+
+    \b
+    Examples:
+      ringraft model rollback hex8 --to 40 --dry-run
+      ringraft model rollback hex8 --name baseline --to 40
+    """
+    done = await Models(target.client).rollback(named(game, name), to, keep_games=keep_games, dry_run=dry_run)
+    warn(done["warnings"])
+    render(done, lambda _: echo("\n".join(_told(done))))
+
+
+def _told(done: Mapping[str, Any]) -> list[str]:
+    key, number, is_dry = done["config"], done["generation"], done["dry_run"]
+    if done["status"] == "unchanged":
+        return [f"{key} is already at generation {number}; nothing changed"]
+    was = f" (was generation {done['previous_best']})" if done["previous_best"] not in (None, number) else ""
+    state = f"as generation {number} left it" if done["has_state"] else "empty" if done["changes_state"] else ""
+    fields = {
+        "best model": f"generation {number}, {done['model'][:HASH_CHARS]}{was}",
+        "trainer's state": state,
+        "abandoned": done["abandoned"] and f"generations {ranges_text(done['abandoned'])}",
+        "excluded games": f"those of generations {ranges_text(done['excluded'])}" if done["excluded"] else "none",
+        "cancelled": cancelled_text(done["cancelled"]) or "nothing",
+        "next model": f"generation {done['next_generation']}",
+    }
+    lines = [f"{key} {'would go' if is_dry else 'went'} back to generation {number}"]
+    lines += [f"  {label:<17}{value}" for label, value in fields.items() if value]
+    if is_dry:
+        lines.append("Nothing was changed (--dry-run).")
+    elif done["previous_generation"] != number:
+        lines.append(f"To undo it: ringraft model rollback {key} --to {done['previous_generation']}")
+    return lines

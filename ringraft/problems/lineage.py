@@ -1,0 +1,60 @@
+"""The problems of a run whose lineage is not what its owner expects. Their subject is its dataset."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ringraft.problems.problem import WARNING, Problem
+from ringraft.problems.training import Training, trainings
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.trainers import MIXING_SHOWN_MS, in_flight, trainer_of, trainers_of
+from ringraft.training.history.generations import rollback_line
+
+
+def of_lineages(tables: Tables) -> Iterator[Problem]:
+    checks = (_shared, _mixed, _abandoned_best)
+    return filter(None, (check(one) for one in trainings(tables) for check in checks))
+
+
+def _shared(training: Training) -> Problem | None:
+    """While there is still time to cancel the newcomer."""
+    tables, key = training.tables, training.key
+    trainers = trainers_of(tables, key)
+    if len(trainers) > 1:
+        cause = f"{trainers[0]} and {trainers[1]} both train it, and share its games, its best model and any state"
+        fix = f"cancel {trainers[1]}, and start it under another name"
+        return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix)
+    single = next(
+        (one for one in in_flight(tables, key) if one.spec.new.has_state and not trainer_of(tables, one)), None
+    )
+    if single is None or not trainers:
+        return None
+    cause = f"the training {single.spec.work_id} will change the trainer's state of {trainers[0]}"
+    fix = f"ringraft work cancel {single.spec.work_id}, unless you want that"
+    return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix, single.spec.created_wall_ms)
+
+
+def _mixed(training: Training) -> Problem | None:
+    tables, key = training.tables, training.key
+    found = generations.ancestry_of(tables, key).mixing
+    if found is None or tables.wall_ms - found.wall_ms >= MIXING_SHOWN_MS:
+        return None
+    earlier = [one for one in generations.kept(tables, key) if one <= found.after]
+    fix = f"ringraft dataset import {key} --state DIR" if not earlier else rollback_line(key, earlier[-1]).strip("'")
+    fix = f"unless you wanted that: {fix}"
+    if found.trainer:
+        cause = f"{found.work_id} changed the trainer's state of {found.trainer} after generation {found.after}"
+        return training.problem("lineage_mixed", WARNING, "has a mixed lineage", cause, fix, found.wall_ms)
+    cause = f"{found.work_id} found no trainer's state after generation {found.after}"
+    return training.problem("lineage_restarted", WARNING, "started from nothing", cause, fix, found.wall_ms)
+
+
+def _abandoned_best(training: Training) -> Problem | None:
+    tables, key = training.tables, training.key
+    number = generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
+    if not training.is_running or not generations.is_abandoned(tables, key, number):
+        return None
+    cause = f"a rollback has abandoned generation {number}, so the games that it plays may be excluded"
+    fix = f"return to it with {rollback_line(key, number)}, or promote another model"
+    return training.problem("abandoned_best", WARNING, "plays with an abandoned model", cause, fix)

@@ -1,0 +1,156 @@
+"""``model rollback``: one entry takes a variant or an experiment back to one of its generations.
+
+Nothing is deleted. The later generations are marked as abandoned, their games are excluded by a rule, and their kept
+states age as before. So a rollback to one of them undoes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from ringraft.state.model import Done, Rejected
+from ringraft.state.queue.decide.control import key_lifetime
+from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
+from ringraft.state.training import commands as ops
+from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.decide.choice import Choice
+from ringraft.state.training.decide.dataset import with_state
+from ringraft.state.training.decide.exclusion import with_rules
+from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.decide.promotion import promote_in
+from ringraft.state.training.exclusions import excluding, including, rules_of
+from ringraft.state.training.generations import Ranges, abandoned_by, is_within
+from ringraft.state.training.health import health_of
+from ringraft.state.training.records import (
+    AncestryRecord,
+    Exclusion,
+    GenerationRecord,
+    Rollback,
+    Selection,
+    TrainingTables,
+)
+
+ROLLBACKS_MAX = 100
+"""The most rollbacks of a variant or an experiment that were followed by a new generation."""
+WHY = "abandoned by a rollback"
+"""Marks the exclusions that rollbacks make. Only those are lifted by a later rollback."""
+
+Records = dict[RecordId, Any]
+
+
+@decides(ops.RollBack)
+def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Decision | Rejected:
+    target = generations.to_go_on_from(tables, op.key, op.to)
+    if isinstance(target, Rejected):
+        return target
+    before, left = generations.ancestry_of(tables, op.key), generations.head(tables, op.key)
+    after = _with_rollback(before, Rollback(op.to, before.newest, left, at.wall_ms, op.by, op.keeps_games), target)
+    if len(after.rollbacks) > ROLLBACKS_MAX:
+        message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
+        return Rejected("queue_full", message)
+    rules = _exclusions(tables, op, before.abandoned, after.abandoned, at)
+    records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, target.model, "", at)
+    if isinstance(records, Rejected) or isinstance(promotion, Rejected):
+        return records if isinstance(records, Rejected) else promotion
+    dataset, choice = tables.datasets.get(op.key), Choice(tables, op.key, target.model, at)
+    has_other_state = (dataset.state if dataset else ()) != target.state
+    is_changed = bool(records or promotion.records or has_other_state or left != op.to)
+    answer = Done(_answer(tables, target, after, rules, choice.cancelled) | {"changes_state": has_other_state})
+    if not is_changed:
+        return Decision(Done(answer.value | {"status": "unchanged"}), key_lifetime=key_lifetime(tables, at))
+
+    def is_abandoned(model: bytes) -> bool:
+        numbers = tables.indexes.model_generations.get((op.key, model), ())
+        return bool(numbers) and all(is_within(after.abandoned, number) for number in numbers)
+
+    choice.stop_judging(is_rollback=True)
+    choice.stop_playing(lambda item, model: is_abandoned(model) and not (op.keeps_games and item.is_leased))
+    records |= {**promotion.records, **choice.records, ("ancestry", op.key): after}
+    best = records.get(("config", op.key)) or tables.configs[op.key]
+    earlier = tuple(one for one in best.earlier if one[1] != target.model and not is_abandoned(one[1]))
+    records["config", op.key] = replace(best, earlier=earlier)
+    if (lineage := tables.lineages.get(op.key)) is not None:
+        models = (*(one for one in lineage.models if one != target.model and not is_abandoned(one)), target.model)
+        records["lineage", op.key] = replace(lineage, models=models[-MODEL_HISTORY_MAX:])
+    if dataset is not None:
+        dataset = with_state(dataset, target.state, target.state_bytes, target.work_id, at)
+        health = dataset.health and replace(health_of(dataset), diverged=None)
+        records["dataset", op.key] = replace(dataset, health=health)
+    if not op.keeps_games and left != op.to:
+        records |= _without_fresh_games(tables, op.key)
+    data = {"config": op.key, "generation": op.to, "model": target.model.hex(), "left": left, "by": op.by}
+    events = [("MODEL_ROLLED_BACK", data), *promotion.events, *choice.events]
+    return Decision(answer, choice.items, events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def _with_rollback(ancestry: AncestryRecord, new: Rollback, target: GenerationRecord) -> AncestryRecord:
+    """A rollback replaces the one before it if no generation came in between."""
+    earlier = ancestry.rollbacks
+    if earlier and earlier[-1].newest == new.newest:
+        earlier, new = earlier[:-1], replace(new, left=earlier[-1].left)
+    rollbacks = (*earlier, new)
+    return replace(
+        ancestry,
+        rollbacks=rollbacks,
+        abandoned=abandoned_by(rollbacks),
+        state_of=target.number if target.state else 0,
+        choices=ancestry.choices + 1,
+        mixing=None,
+    )
+
+
+def _exclusions(
+    tables: TrainingTables, op: ops.RollBack, before: Ranges, after: Ranges, at: EntryContext
+) -> Sequence[Exclusion]:
+    """The rules that exclude the games of the newly abandoned generations, and no longer those that come back."""
+    rules, dataset = rules_of(tables, op.key), tables.datasets.get(op.key)
+    if dataset is None:
+        return rules
+    own = tuple(one for one in rules if one.why == WHY)
+    for last, first in zip((0, *(one[1] for one in after)), (*(one[0] for one in after), op.to + 1), strict=True):
+        own = including(own, Selection(generations=(last + 1, first - 1))) if last + 1 < first else own
+    for first, last in () if op.keeps_games else (one for one in after if one not in before or one[0] > op.to):
+        # Older games may have been copied from another experiment, whose generations have the same numbers.
+        branch = generations.generation(tables, op.key, first - 1)
+        is_placed = branch is not None and branch.span and branch.span[0] == dataset.born
+        selection = Selection(generations=(first, last), first=branch.position if branch and is_placed else 0)
+        if not any(one.selection == selection for one in own):
+            own = including(own, Selection(generations=(first, last)))
+            own = excluding(own, Exclusion(selection, at.wall_ms, op.by, WHY))
+    kept = [one for one in rules if one.why != WHY or one in own]
+    return (*kept, *(one for one in own if one not in kept))
+
+
+def _without_fresh_games(tables: TrainingTables, key: str) -> Records:
+    """The next training waits for games of the restored model, because the new ones so far are excluded."""
+    names = tables.indexes.rules.get(key.partition(SEPARATOR)[0], ())
+    own = (name for name in names if key_of(tables.campaigns[name].order) == key)
+    return {("tally", name): replace(tables.tallies[name], fresh=0, taken=0) for name in own}
+
+
+def _answer(
+    tables: TrainingTables,
+    target: GenerationRecord,
+    after: AncestryRecord,
+    rules: Sequence[Exclusion],
+    cancelled: dict[str, int],
+) -> dict[str, Any]:
+    key = target.key
+    best = tables.configs[key].model if key in tables.configs else b""
+    excluded = sorted(one.selection.generations for one in rules if one.why == WHY and one.selection.generations)
+    return {
+        "status": "rolled_back",
+        "config": key,
+        "generation": target.number,
+        "model": target.model.hex(),
+        "previous_best": generations.number_of(tables, key, best) or None,
+        "previous_generation": generations.head(tables, key),
+        "next_generation": after.newest + 1,
+        "has_state": bool(target.state),
+        "abandoned": [{"first": first, "last": last} for first, last in after.abandoned],
+        "excluded": [{"first": first, "last": last} for first, last in excluded],
+        "cancelled": cancelled,
+    }

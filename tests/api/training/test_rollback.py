@@ -1,0 +1,286 @@
+"""Rollbacks and promotions in every kind of loop and campaign, with the real planners; and warnings about lineages."""
+
+import hashlib
+from collections import Counter
+
+import pytest
+
+from ringraft.archive.backlog import Backlog
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.client import ApiError
+from ringraft.duties import generations as recalling
+from ringraft.duties.duty import DutyContext
+from ringraft.problems.lineage import of_lineages
+from ringraft.state import invariants
+from ringraft.state.records import AncestryRecord
+from ringraft.training.planners.planning import outcome_of
+from ringraft.training.stages import resolve
+from tests.api.fake_node import SECRET, ApiClient, one_node
+from tests.api.finishing import archive, ok
+from tests.api.training.test_games import upload
+from tests.breadth import sampled
+from tests.wording import Naming
+
+GAME = """
+name: toy
+params: {width: 1}
+selfplay: {command: [play, "{model}"]}
+train: {command: [train, "{files_list}", "{params.width}", "{%s}"]}
+match: {command: [match, "{candidate}", "{opponent}"]}
+"""
+TOY, KEY = {"board_type": "toy"}, "toy_2p"
+SIZES = {"num_games": 2, "games_per_item": 2, "judge_games": 2, "rating_share": 0.5}
+KINDS = ("endless", "with an end", "campaign")
+
+
+class Run:
+    """A worker whose every candidate wins."""
+
+    def __init__(self, api):
+        self.api, self.seen = api, []
+
+    @property
+    def tables(self):
+        return self.api.node.replica.machine.tables
+
+    async def get(self, path, **options):
+        status, body, _ = await self.api.get(path, **options)
+        if status != 200:
+            raise ApiError(status, body)
+        return body
+
+    async def post(self, path, **body):
+        return await ok(self.api.post(path, body))
+
+    async def start(self, kind):
+        if kind != "campaign":
+            more = {"endless": True} if kind == "endless" else {"generations": 7, "final_games": 2}
+            return await self.post("/loop/start", **TOY, **SIZES, **more)
+        await self.post("/campaigns", work_type="selfplay", config=TOY, item_units=2, priority=10)
+        judge = {"judge": {"num_games": 2, "games_per_round": 2, "gate": False}}
+        rule = {"min_games": 2, "cooldown_s": 0}
+        return await self.post("/campaigns", work_type="training", config=TOY | judge, training=rule)
+
+    async def claim(self):
+        for work_type in ("plan", "evaluation", "training", "selfplay"):
+            if item := (await self.post("/work/claim", node_id="w1", work_types=[work_type]))["work"]:
+                self.seen.append(item)
+                return item
+        return None
+
+    async def report(self, item):
+        made = hashlib.sha256(item["work_id"].encode()).hexdigest()
+        body, games = {"work_id": item["work_id"], "token": item["lease"]["token"]}, item["config"].get("num_games")
+        if item["work_type"] == "plan":
+            found = await resolve.plan(self, item)
+            step = outcome_of(item["work_id"], found.config, **found.surroundings)
+            return body | {"result": dict(step.result), "spawn": list(step.spawn), "then": step.then}
+        if item["work_type"] == "training":
+            has_state = item["game_dataset"].get("has_state")
+            return body | {
+                "result": {"model": made},
+                "trainer_state": {"files": [made], "bytes": 1} if has_state else None,
+            }
+        played = {"wins": games, "draws": 0, "losses": 0}
+        return body | {"result": played if item["work_type"] == "evaluation" else {"games": games, "sha256": made}}
+
+    async def until(self, is_reached):
+        """Run items until ``is_reached`` holds for one, which is returned unfinished; or until none is left."""
+        for _ in range(300):
+            if (item := await self.claim()) is None or is_reached(item):
+                invariants.check(self.api.node.replica.machine)
+                return item
+            self.api.node.clock.advance_ms(10)
+            await self.post("/work/complete", **await self.report(item))
+        raise AssertionError("the run does not get there")
+
+    async def until_after(self, generation, work_type):
+        """Run until this generation is trained, and then until an item of this type."""
+        return await self.until(
+            lambda item: (KEY, generation) in self.tables.generations and item["work_type"] == work_type
+        )
+
+    def model(self, generation):
+        return self.tables.generations[KEY, generation].model.hex()
+
+    def problems(self):
+        return {one.kind: one for one in of_lineages(self.tables)}
+
+
+@pytest.fixture
+async def run(request, tmp_path):
+    tokens = {role.value: Principal(role.value, role) for role in (Role.DEVELOPER, Role.SUBMITTER)}
+    async with one_node(credentials=Credentials(SECRET, tokens)) as node, ApiClient(node) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=GAME % getattr(request, "param", "state"))))
+        yield Run(api)
+
+
+def models_in(items):
+    return {item["config"].get(name) for item in items for name in ("model", "candidate", "opponent")}
+
+
+@pytest.mark.parametrize("in_flight", sampled(["training", "evaluation", "plan", "selfplay"], usual=["evaluation"]))
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_run_goes_on_from_the_generation_whatever_was_in_flight(run, kind, in_flight):
+    started = await run.start(kind)
+    item = await run.until_after(4, in_flight)
+    late, run.seen = await run.report(item), []
+    rating = [work_id for work_id in run.tables.items if ".rating." in work_id]
+    done = await run.post("/models/toy/rollback", to=2)
+    assert done["abandoned"] == [{"first": 3, "last": 4}] and done["next_generation"] == 5
+    await run.api.post("/work/complete", late)
+    training = await run.until(lambda item: item["work_type"] == "training")
+    window = training["game_dataset"]["window"]
+    games = await run.get(f"/datasets/toy/items?first={window['first']}&end={window['end']}&born={window['born']}")
+    assert {one["generation"] for one in games["items"] if not one.get("is_excluded")} == {0, 1, 2}
+    assert (await run.get("/datasets/toy"))["state"]["files"] == [run.model(2)]
+    await run.post("/work/complete", **await run.report(training))
+    training = await run.until_after(6, "training")
+    # Rating games that were added before the rollback may finish.
+    games = (one for one in run.seen if one["work_type"] != "plan" and one["work_id"] not in rating)
+    assert models_in(games).isdisjoint(map(run.model, (3, 4)))
+    await archive(run.api.node)
+    models = (await run.get("/training/progress?config=toy"))["models"]
+    rows = [(one["generation"], one["parent_generation"], one["is_abandoned"]) for one in models]
+    assert rows == [(1, None, False), (2, 1, False), (3, 2, True), (4, 3, True), (5, 2, False), (6, 5, False)]
+    assert (await run.get("/models/toy"))["generation"] == 6 and not run.problems()
+    if kind != "campaign":
+        history = (await run.get(f"/loop/status?id={started['id']}"))["history"]
+        assert all(one["model"] == run.model(one["number"]) for one in history) and history[-1]["number"] == 6
+        assert {one["number"] for one in history if one.get("is_abandoned")} in ({3}, {3, 4})
+    if kind == "with an end":
+        await run.post("/work/complete", **await run.report(training))
+        await run.until(lambda _: False)
+        status = await run.get(f"/loop/status?id={started['id']}")
+        assert (status["state"], status["final"]["against"], "gauntlet" in status) == ("done", run.model(1), False)
+
+
+@pytest.mark.parametrize("run", ["model"], indirect=True)
+@pytest.mark.parametrize("in_flight", sampled(["training", "evaluation", "plan"], usual=["training", "plan"]))
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_promotion_holds_whatever_was_in_flight(run, kind, in_flight):
+    await run.start(kind)
+    late = await run.report(await run.until_after(4, in_flight))
+    assert (await run.post("/models", config="toy", model=run.model(1)))["warnings"] == []
+    await run.api.post("/work/complete", late)
+    training = await run.until(lambda item: item["work_type"] == "training")
+    assert training["config"]["model"] == (await run.get("/models/toy"))["model"] == run.model(1)
+    await run.post("/work/complete", **await run.report(training))
+    await run.until_after(5, "training")
+    newest = (await run.get("/models/toy/generations?limit=1"))["items"]
+    assert [(one["generation"], one["parent_generation"], one["through"]) for one in newest] == [(5, 1, "model")]
+    assert (await run.get("/models/toy"))["generation"] == 5
+
+
+@pytest.mark.parametrize("kind", KINDS[:2])
+@pytest.mark.parametrize("stop", ["pause", "fail"])
+async def test_a_stopped_loop_goes_on_from_the_generation_when_it_is_resumed(run, kind, stop):
+    loop = (await run.start(kind))["id"]
+    item = await run.until_after(3, "training")
+    if stop == "pause":
+        await run.post("/loop/pause", id=loop)
+    while stop == "fail" and item is not None:
+        await run.post("/work/fail", work_id=item["work_id"], token=item["lease"]["token"], error="no", retryable=False)
+        item = await run.until(lambda item: item["work_type"] == "training")
+    await run.post("/models/toy/rollback", to=1)
+    assert await run.claim() is None
+    await run.post("/loop/resume", id=loop)
+    assert (await run.until(lambda item: item["work_type"] == "training"))["config"]["model"] == run.model(1)
+
+
+async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):
+    await run.start("endless")
+    await run.until_after(3, "training")
+    body, before = {"to": 1}, await run.get("/models/toy")
+    dry = await run.post("/models/toy/rollback", **body, dry_run=True)
+    assert dry["cancelled"] == {"training": 1} and await run.get("/models/toy") == before
+    async with ApiClient(run.api.node, "submitter") as submitter, ApiClient(run.api.node, "developer") as developer:
+        assert (await submitter.post("/models/toy/rollback", body))[0] == 403
+        assert await ok(developer.post("/models/toy/rollback", body)) == dry | {"dry_run": False}
+    assert [one.action for one in run.tables.audit.values() if one.by == "developer"] == ["POST /models/toy/rollback"]
+    assert (await run.get("/models/toy"))["rollbacks"][0]["by"] == "developer"
+    assert (await run.api.post("/models/toy:other/rollback", body))[0] == 404
+
+
+async def test_the_verdict_leaves_an_abandoned_branch_out(run):
+    await run.start("endless")
+    await run.until_after(5, "training")
+    await run.post("/models/toy/rollback", to=3)
+    await archive(run.api.node)
+    found = await run.get("/training/progress?config=toy")
+    assert (found["verdict"]["generation"], found["verdict"]["newer_models"]) == (3, 0)
+    assert all(one["elo"] is not None for one in found["models"])
+
+
+async def test_a_promotion_that_the_state_would_undo_warns_and_so_does_one_of_an_abandoned_model(run):
+    await run.start("endless")
+    await run.until_after(3, "training")
+    [warning] = (await run.post("/models", config="toy", model=run.model(2)))["warnings"]
+    assert warning == Naming("generation 3", "ringraft model rollback toy_2p --to 2")
+    await run.post("/models/toy/rollback", to=2)
+    assert "abandoned" in (await run.post("/models", config="toy", model=run.model(3)))["warnings"][1]
+    assert run.problems()["abandoned_best"].fix == Naming("--to 3")
+
+
+async def test_a_single_training_of_a_running_loop_warns_and_is_a_problem_until_the_rollback(run):
+    loop = (await run.start("endless"))["id"]
+    await run.until_after(2, "selfplay")
+    item = {"work_type": "training", "config": TOY | {"params": {"width": 9}}, "priority": 100}
+    apart = await run.post("/work/add", **item, game_dataset={"name": "wide"}, not_before="2999-01-01T00:00:00Z")
+    added = await run.post("/work/add", **item)
+    assert not any(loop in one for one in apart["warnings"]) and any(loop in one for one in added["warnings"])
+    assert run.problems()["lineage_shared"].fix == Naming(added["work_id"])
+    await run.until_after(4, "training")
+    assert run.tables.generations[KEY, 3].work_id == added["work_id"]
+    assert run.problems()["lineage_mixed"].fix == Naming("ringraft model rollback toy_2p --to 2")
+    await run.post("/models/toy/rollback", to=2)
+    assert not run.problems()
+
+
+@pytest.mark.parametrize("second", KINDS[1:])
+async def test_a_second_trainer_warns_and_is_a_problem(run, second):
+    first = await run.start("endless")
+    run.api.node.clock.advance_ms(10)
+    assert Counter(first["id"] in one for one in (await run.start(second))["warnings"])[True] == 1
+    assert run.problems()["lineage_shared"].cause == Naming(first["id"])
+
+
+async def test_replacing_or_deleting_the_state_warns_and_so_does_a_start_from_nothing(run):
+    loop = (await run.start("endless"))["id"]
+    await run.until_after(2, "selfplay")
+    imported = await run.post("/datasets/toy/import", source="0" * 64, state={"files": ["1" * 64], "bytes": 1})
+    assert imported["warnings"] == [Naming(loop, "--to 2")]
+    await run.post("/loop/cancel", id=loop)
+    again = await run.post("/loop/start", **TOY, endless=True, model=None)
+    assert any("state of toy_2p stays" in one for one in again["warnings"])
+    await run.post("/loop/cancel", id=again["id"])
+    assert (await run.post("/datasets/toy/delete"))["warnings"] == [Naming("empty trainer's state")]
+    assert any("no trainer's state" in one for one in (await run.start("endless"))["warnings"])
+    await run.until_after(3, "selfplay")
+    assert run.problems()["lineage_restarted"].cause == Naming("after generation 2")
+
+
+async def test_the_generations_of_an_earlier_release_keep_their_numbers(run, monkeypatch):
+    """Until the leader has recalled them, the archive numbers the models as that release did."""
+    node, machine = run.api.node, run.api.node.replica.machine
+    machine._put_records({("ancestry", KEY): AncestryRecord(KEY, awaits_recall=True)})
+    await run.start("endless")
+    training = await run.until(lambda item: ".g4.train" in item["work_id"])
+    await archive(node)
+    shown = lambda found: [(one["generation"], one["model"]) for one in found["models"]]  # noqa: E731
+    before = shown(await run.get("/training/progress?config=toy"))
+    assert (await run.api.post("/models/toy/rollback", {"to": 3}))[1]["code"] == "upgrading" and len(before) == 3
+    monkeypatch.setattr(recalling, "RECALLED_MAX", 2)
+    backlog = Backlog(node.real_archive, state=lambda: machine, find=machine.tables.item, to_row=None)
+    context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
+    await recalling.GenerationRecaller(context, archive=node.real_archive, backlog=backlog, results=node.results).run()
+    assert shown(await run.get("/training/progress?config=toy")) == before
+    await run.post("/work/complete", **await run.report(training))
+    rows = (await run.get("/models/toy/generations"))["items"]
+    assert [(one["parent_generation"], one["has_state"]) for one in rows] == [
+        (None, False),
+        (1, False),
+        (2, True),
+        (3, True),
+    ]
+    assert (await run.api.post("/models/toy/rollback", {"to": 2}))[1]["nearest"] == [3]

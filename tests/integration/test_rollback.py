@@ -1,0 +1,103 @@
+"""An endless loop gets a bad version of its trainer, and goes back to a good generation while its leader is killed."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.integration.cluster import Cluster
+from tests.integration.commands import SECRET, SECURED, answer, cli, restore
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.timeout(900)
+
+GAME = """
+name: toy
+gate: false
+selfplay: {command: [sh, play.sh, "{seed}", "{out}", "{model}"]}
+train: {command: [sh, train.sh, "{state}", "{files_list}", "{out}"]}
+match: {command: [sh, match.sh, "{num_games}", "{candidate}", "{opponent}"]}
+"""
+SCRIPTS = {
+    # A file of games repeats its model, and a model has the state's history and what its games repeat.
+    "play.sh": """{ echo "$1"; [ -z "$3" ] || cat "$3"; } > "$2/games"; sleep 0.3""",
+    "match.sh": """cat "$2" "$3" > /dev/null 2>&1; echo "{\\"wins\\": $1, \\"draws\\": 0, \\"losses\\": 0}" """,
+}
+TRAIN = """echo %s >> "$1/history"
+{ cat "$1/history"; xargs cat < "$2" | grep -m 1 bad; date +%%N; } > "$3/model" """
+
+
+@pytest.fixture
+def toy(tmp_path):
+    cluster = Cluster(tmp_path, "--set", "campaign.kept_states_per_doubling=8", environment=SECURED)
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    try:
+        yield cluster.start()
+    finally:
+        cluster.close()
+
+
+def add_game(cluster, directory, word):
+    directory.mkdir(exist_ok=True)
+    for name, text in {"game.yaml": GAME, "train.sh": TRAIN % word, **SCRIPTS}.items():
+        (directory / name).write_text(text)
+    answer(cluster, "game", "add", directory)
+
+
+def start_worker(cluster):
+    settings = ("worker.allow_code=true", "worker.slots=2", "worker.lease_s=5")
+    cluster.worker("w1", *(word for one in settings for word in ("--set", one)), environment=SECURED)
+
+
+def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_restore(toy, tmp_path):
+    def generations():
+        return toy.get("n1", "/models/toy:a/generations").body.get("items", [])
+
+    def words_of(number):
+        """The words in a generation's model, once it exists."""
+        [row] = eventually(lambda: [one for one in generations() if one["generation"] == number])
+        answer(toy, "data", "get", row["model"], "--to", tmp_path / "model")
+        return (tmp_path / "model").read_text().split()[:-1]
+
+    start_worker(toy)
+    add_game(toy, tmp_path / "game", "good")
+    sizes = ("num_games=2", "games_per_item=1", "window_games=1000", "rating_share=0")
+    loop = answer(toy, "loop", "start", "board_type=toy", "name=a", "endless=true", *sizes)["id"]
+    eventually(lambda: len(generations()) >= 2)
+    add_game(toy, tmp_path / "game", "bad")
+    first_bad = eventually(lambda: next((one["generation"] for one in generations() if one["version"] == 2), None))
+    eventually(
+        lambda: any(one["generation"] >= first_bad for one in toy.get("n1", "/datasets/toy:a/items").ok()["items"])
+    )
+    good = first_bad - 1
+    answer(toy, "game", "restore", "toy", 1)
+
+    going_back = ("model", "rollback", "toy", "--name", "a", "--to", good)
+    assert f"would go back to generation {good}" in cli(toy, *going_back, "--dry-run").stdout
+    leader, audited = toy.nodes[toy.leader()], lambda: toy.get("n1", "/admin/audit").body.get("items", [])
+    before = len(audited())
+    with ThreadPoolExecutor(1) as thread:
+        rollback = thread.submit(answer, toy, *going_back, "--timeout", 60)
+        eventually(lambda: len(audited()) > before)
+        leader.kill()
+        done = rollback.result()
+    leader.start().wait_ready()
+    assert (done["status"], done["abandoned"][0]["first"]) == ("rolled_back", first_bad)
+    resumed = done["next_generation"]
+    assert words_of(resumed) == ["good"] * (good + 1), "the good state, and no game of a bad model"
+    listed = answer(toy, "model", "list", "toy", "--name", "a")["items"]
+    assert [one["generation"] for one in listed if one["is_abandoned"]] == list(range(first_bad, resumed))
+    assert (listed[resumed - 1]["parent_generation"], listed[resumed - 1]["node"]) == (good, "w1")
+    assert (
+        "abandoned" in cli(toy, "model", "list", "toy:a").stdout
+        and "abandoned" in cli(toy, "loop", "status", loop).stdout
+    )
+
+    answer(toy, "loop", "pause", loop)
+    eventually(lambda: not any(toy.get("n1", "/work/status").ok()["by_status"][one] for one in ("ASSIGNED", "RUNNING")))
+    answer(toy, "backup", "create", tmp_path / "run.backup", "--files", tmp_path / "copies")
+    restore(toy, tmp_path / "run.backup", "--files", tmp_path / "copies")
+    start_worker(toy)
+    undone = answer(toy, "model", "rollback", "toy:a", "--to", first_bad)
+    answer(toy, "loop", "resume", loop)
+    assert words_of(undone["next_generation"])[: good + 2] == [*["good"] * good, "bad", "good"], json.dumps(undone)
