@@ -86,7 +86,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is one of the commands")
 @pytest.mark.long
 def test_the_documented_manual_setup_works(shell: Shell) -> None:
-    _, make, start, join, look, renew = (commands(block) for block in code("docs/secure.md", "bash"))
+    _, make, start, join, look, trust, renew = (commands(block) for block in code("docs/secure.md", "bash"))
     for line in make:
         shell.run(line)
     for name, address in (("n1", "10.0.0.1"), ("n2", "10.0.0.2"), ("n3", "10.0.0.3")):
@@ -103,5 +103,8 @@ def test_the_documented_manual_setup_works(shell: Shell) -> None:
     status, health = (shell.run(line) for line in look)
     assert "n3" in status
     assert json.loads(health)["node_id"] == "n1"
+    for line in trust:
+        shell.run(f"{line} {look[0].partition(' status ')[2]}")
+    assert shell.run(look[0].replace(" status ", " token list ")).count("trusted") == 2
     shown, _ = (shell.run(line) for line in renew)
     assert re.search(r"n2 +voter +365 +127\.0\.0\.3", shown)

@@ -8,12 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.api.app import SERVICE
+from ringraft.api.app import ROUTES, SERVICE
 from ringraft.api.cluster.quotas import of_quotas
 from ringraft.api.server.review.counts import bounded
+from ringraft.api.server.review.steps import Steps
 from ringraft.state.commands import Configure, FormVoters
 from ringraft.state.model import Command
 from ringraft.state.records import VoterRecord
+from ringraft.training.planners.planning import outcome_of
+from ringraft.training.stages import resolve
 from tests.api.fake_node import ApiClient, FakeCluster
 from tests.api.training.test_games import upload
 from tests.wording import Naming
@@ -210,18 +213,19 @@ async def test_a_step_that_no_planner_can_take_fails_as_the_worker_says(scene):
 async def test_a_step_of_a_search_adds_only_its_own_generation(scene):
     name = (await ok(scene.admin.post("/cmaes/start", {"population": 4})))["id"]
     step = await scene.claim("plan")
-    scoring = new("cmaes", {"weights": [1]}, work_id=f"{name}.g1.c0.0", group=name)
-    then = new("plan", step["config"] | {"search": name}, work_id=f"{name}.1.0", group=name)
-    for wrong in (scoring | {"work_type": "selfplay"}, then | {"config": GAUNTLET | {"search": name}}):
+    own = outcome_of(name, step["config"], {}, None)
+    then = {**own.then, "config": own.then["config"] | {"optimiser": GOOD}}
+    for wrong in (own.spawn[0] | {"work_type": "selfplay"}, then | {"config": GAUNTLET | {"search": name}}):
         await refused(scene.complete(step, then=wrong))
-    await ok(scene.complete(step, spawn=[scoring], then=then))
+    await ok(scene.complete(step, spawn=own.spawn, then=then))
 
 
 async def test_a_tournament_without_seats_adds_its_plan(scene):
-    item = await scene.given("tournament", HEX)
-    name, config = f"tournament-{item['lease']['token']:x}", {**HEX, "planner": "tournament", "agents": [GOOD, EVIL]}
-    await refused(scene.complete(item, then=new("plan", {**config, "played": []}, work_id=name, group=name)))
-    await ok(scene.complete(item, then=new("plan", config, work_id=name, group=name)))
+    await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
+    item, app = await scene.given("tournament", HEX), scene.cluster.nodes["n1"].server.app
+    then = (await resolve.tournament(Steps(app[SERVICE], app, app[ROUTES]), item)).completion["then"]
+    await refused(scene.complete(item, then=then | {"config": then["config"] | {"played": []}}))
+    await ok(scene.complete(item, then=then))
 
 
 async def test_a_batch_and_the_stream_are_reviewed_too(scene):
