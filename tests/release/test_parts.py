@@ -23,7 +23,7 @@ from ringraft.fleet.bare import failure, install, main, supervisor
 from ringraft.fleet.bare.install import PLATFORM, Releases
 from ringraft.fleet.bare.last_words import LastWords
 from ringraft.fleet.bare.main import places
-from ringraft.fleet.bare.voters import Voters
+from ringraft.fleet.bare.voters import Unavailable, Voters
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import PAID, Spec
 from ringraft.release import archives, stub
@@ -128,6 +128,25 @@ def test_the_line_replaces_a_scripts_shell_but_not_one_that_it_is_pasted_into(sh
             start_new_session=True,
         )  # fmt: skip
         assert done.stdout == printed
+
+
+def test_a_download_that_breaks_off_is_resumed_for_as_long_as_it_gets_further(monkeypatch):
+    content, offsets = bytes(range(100)), []
+
+    def request(offset, most=30):
+        offsets.append(offset)
+        if len(offsets) % 2 == 0 and most:
+            raise Unavailable("no route")
+        answer = io.BytesIO(content[offset : offset + most])
+        answer.length = len(content) - offset
+        return answer
+
+    monkeypatch.setattr(install, "pause", lambda _: None)
+    install.download(request, file := io.BytesIO(), "package")
+    assert (file.getvalue(), offsets) == (content, [0, 30, 30, 60, 60, 90, 90])
+    offsets.clear()
+    with pytest.raises(Unavailable, match="broke off"):
+        install.download(lambda offset: request(offset, 0 if offset else 5), io.BytesIO(), "package")
 
 
 def test_a_machine_waits_for_a_voter_that_is_packing(tmp_path, monkeypatch, capsys):

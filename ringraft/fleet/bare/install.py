@@ -19,16 +19,20 @@ import tarfile
 import tempfile
 import zipfile
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import IO
 
 from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
 from ringraft.fleet.onhost.packages import LOCKS, install_lock, link_or_copy
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, run, write
-from ringraft.release.stub import say
+from ringraft.release.stub import pause, say
 
 PLATFORM = str(sysconfig.get_config_var("SOABI"))
+RESUME_PAUSES_S = (1, 2, 4, 8, 15)
+"""The pauses before a download that has broken off is resumed, as long as nothing more arrives."""
 CHECK_S = 600
 CHECK = """
 import importlib.util, ringraft.cli.worker, ringraft.node.run, numpy
@@ -142,11 +146,8 @@ class Releases:
         _finish(directory)
 
     def _unpack(self, offer: Offer, part: str, site: Path) -> None:
-        with (
-            self._voters.archive(offer.address, offer.manifest[part]) as answer,
-            tempfile.TemporaryFile(dir=site) as file,
-        ):
-            _download(answer, file, part)
+        with tempfile.TemporaryFile(dir=site) as file:
+            download(partial(self._voters.archive, offer.address, offer.manifest[part]), file, part)
             file.seek(0)
             try:
                 with gzip.open(file) as unzipped, tarfile.open(fileobj=unzipped, mode="r|") as archive:
@@ -157,18 +158,36 @@ class Releases:
                 raise Refused("copy", f"the {part} archive of {offer.address} is damaged: {error}") from None
 
 
-def _download(answer: http.client.HTTPResponse, file: IO[bytes], part: str) -> None:
-    """Write the whole body to ``file``. Raises Unavailable, and OSError for the file."""
-    size = answer.length or 0
-    while file.tell() < size:
+def download(request: Callable[[int], http.client.HTTPResponse], file: IO[bytes], part: str) -> None:
+    """Write an archive to ``file``. ``request`` takes the offset. Raises Unavailable, Refused, and OSError."""
+    pauses_s: list[int] = []
+    while True:
+        offset = file.tell()
         try:
-            piece = answer.read(PIECE_BYTES)
+            with request(offset) as answer:
+                return _append(answer, file, part)
+        except Refused as refusal:
+            if offset:  # A voter of release 0.3 takes no offset.
+                raise Unavailable(f"the download broke off, and cannot be resumed: {refusal}") from None
+            raise
+        except Unavailable:
+            pauses_s = list(RESUME_PAUSES_S) if file.tell() > offset else pauses_s
+            if not pauses_s:
+                raise
+            pause(pauses_s.pop(0))
+
+
+def _append(answer: http.client.HTTPResponse, file: IO[bytes], part: str) -> None:
+    size = file.tell() + (answer.length or 0)
+    while (before := file.tell()) < size:
+        try:
+            piece = answer.read1(PIECE_BYTES)
         except (OSError, http.client.HTTPException) as error:
             raise Unavailable(f"the download broke off: {error}") from None
         if not piece:
             raise Unavailable("the download broke off")
         file.write(piece)
-        if file.tell() % PROGRESS_BYTES == 0:
+        if file.tell() // PROGRESS_BYTES > before // PROGRESS_BYTES:
             say(f"downloading the {part}: {file.tell() >> 20} of {size >> 20} MiB")
 
 

@@ -111,12 +111,12 @@ class Voters:
             raise Unavailable(detail)
         raise Refused("token" if answer.status in (401, 403) else "not_served", detail)
 
-    def archive(self, address: str, name: str) -> http.client.HTTPResponse:
+    def archive(self, address: str, name: str, offset: int = 0) -> http.client.HTTPResponse:
         """Request an archive, and wait while the voter is busy. Raises Unavailable, Refused."""
         end_s, said = time.monotonic() + BUSY_S, ""
         while True:
             try:
-                return self.get(address, f"/release/archives/{name}")
+                return self.get(address, f"/release/archives/{name}" + (f"?offset={offset}" if offset else ""))
             except Busy as busy:
                 if time.monotonic() > end_s:
                     raise
