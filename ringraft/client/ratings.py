@@ -30,6 +30,10 @@ class Ratings(Subject):
         """One page of game results, newest first."""
         return await self._get("/elo/history", config=config, limit=limit, cursor=cursor)
 
+    async def workers(self, config: str | None = None) -> ratings.MatchWorkers:
+        """The distrusted workers and the outliers, whose results are ``set_aside``."""
+        return await self._get("/elo/workers", config=config)
+
     async def configs(self) -> list[str]:
         """The variants and experiments that have been trained, the most recently active first."""
         rows: list[Json] = await self._items("/training/configs")

@@ -24,9 +24,11 @@ from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.unmet_demand import runnable_items
+from ringraft.training.campaign_view import counted_games
 from ringraft.training.history.results import Results
+from ringraft.training.ratings.agreement import warning
 from ringraft.training.ratings.elo import Rating
-from ringraft.training.ratings.statistics import Decision, Sprt, Tally
+from ringraft.training.ratings.statistics import Decision, Sprt
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +36,8 @@ DAY_S: Final = 86_400.0
 CURRICULUM_DEFAULT: Final = 0.5
 POINTS_NOISE: Final = 20
 """A factor must change by more than this many thousandths to justify a log entry."""
+DISPUTED_GAMES_MAX: Final = 1000
+"""A sequential test whose two workers disagree waits this long for a third."""
 MILLION: Final = 1_000_000
 CONFIGS_MAX: Final = WEIGHTS_MAX // 2
 """Maximum number of variants with a computed weight. The rest of ``WEIGHTS_MAX`` is left for work types."""
@@ -139,9 +143,11 @@ class Populator(Duty):
         if order.sprt is not None:
             elo0, elo1, alpha, beta = order.sprt
             test = Sprt(elo0, elo1, alpha / MILLION, beta / MILLION, players_of(order.class_key))
-            decision = test.decide(Tally(tally.wins, tally.draws, tally.losses))
-            if decision is not Decision.UNDECIDED:
-                return f"its test is decided: {decision.value}, +{tally.wins} ={tally.draws} -{tally.losses}"
+            found = counted_games(tables, tally)
+            games, decision = found.tally, test.decide(found.tally)
+            if decision is not Decision.UNDECIDED and not (found.is_disputed and games.games < DISPUTED_GAMES_MAX):
+                why = f"its test is decided: {decision.value}, +{games.wins} ={games.draws} -{games.losses}"
+                return why if (doubt := warning([found])) is None else f"{why}; {doubt}"
         if order.target_elo is not None and rated is not None:
             best = max((one.elo for one in rated[0] if one.is_confirmed and not one.is_pinned), default=None)
             if best is not None and best >= order.target_elo:

@@ -9,7 +9,7 @@ from ringraft.archive.row import render_body
 from ringraft.archive.store import DerivedTables
 from ringraft.archive.usage import UsageTables
 from ringraft.training.history.progress import ProgressTables
-from ringraft.training.history.results import ResultTable
+from ringraft.training.history.result_table import ResultTable
 
 TABLES: tuple[DerivedTables, ...] = (
     ResultTable(render_body),

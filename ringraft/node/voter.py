@@ -35,6 +35,8 @@ from ringraft.duties.duty import DutyContext
 from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
 from ringraft.duties.generations import RECALL_DEADLINE_S, RECALL_EVERY_S, GenerationRecaller
 from ringraft.duties.leader import Duties
+from ringraft.duties.outliers import EVERY_S as OUTLIERS_S
+from ringraft.duties.outliers import Outliers
 from ringraft.duties.pools import EVERY_S as POOLS_S
 from ringraft.duties.pools import Pools
 from ringraft.duties.populator import Populator
@@ -57,6 +59,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
 from ringraft.state.records import VoterTable
 from ringraft.state.training.games import anchor_of
+from ringraft.state.training.outliers import set_aside
 from ringraft.tls.channel import Channel
 from ringraft.training.history.results import Results
 
@@ -134,7 +137,7 @@ class Voter:
         self._limits = settings.limits()
         self._campaign = settings.campaign
         self.archive = Archive(data_dir / ARCHIVE_FILE, render_body=render_body, derived=archive_tables.TABLES)
-        self.results = Results(self.archive, lambda config: anchor_of(self.replica.machine.tables, config))
+        self.results = Results(self.archive, self._anchor_of, lambda: set_aside(self.replica.machine.tables))
         self.backlog = Backlog(
             self.archive,
             state=lambda: self.replica.machine,
@@ -345,11 +348,15 @@ class Voter:
             self.duty_context, archive=self.archive, backlog=self.backlog, results=self.results
         )
         self._loops.every("generations", RECALL_EVERY_S, recaller.run, deadline_s=RECALL_DEADLINE_S)
+        self._loops.every("outliers", OUTLIERS_S, Outliers(self.duty_context, self.results).run)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("disk_space", self.replicator.every_s, self._space.run)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
         self._loops.every("pools", POOLS_S, self.pools.run)
         self._loops.every("schedules", POLL_S, Scheduler(self.duty_context).run)
+
+    def _anchor_of(self, config: str) -> str | None:
+        return anchor_of(self.replica.machine.tables, config)
 
     def _leads(self) -> bool:
         return self.consensus.status().acting_leader_id == self._node_id

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
-from ringraft.archive.store import Archive
 from ringraft.base.outcomes import verdict_text
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
@@ -20,8 +18,7 @@ from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
 from ringraft.state.training.generations import ancestry_of
 from ringraft.state.training.health import GamesUse, health_of
-from ringraft.training.history.lines import read_lines, verdict_of
-from ringraft.training.history.results import Results
+from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.verdict import RECENT_MIN, State
 
 RATINGS_EVERY_S: Final = 10.0
@@ -246,15 +243,13 @@ def _way_on(training: Training) -> str:
     )
 
 
-async def of_ratings(tables: Tables, archive: Archive, results: Results) -> list[Problem]:
+async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
     """The running trainings whose verdict is "No" or "Not lately". Raises ArchiveBusy, TimeoutError."""
     found: list[Problem | None] = []
     for training in trainings(tables):
         if not training.is_running or training.key not in tables.lineages:
             continue
-        variant = training.key.partition(SEPARATOR)[0]
-        [line] = await read_lines(archive, results, tables, variant, [training.key], tables.wall_ms)
-        verdict = await asyncio.to_thread(verdict_of, line)
+        verdict = await verdicts.of(tables, training.key)
         state = State(verdict["state"])
         is_losing = state is State.LOSING and (verdict["generation"] or 0) > WARM_UP_GENERATIONS
         if is_losing or (state is State.PLATEAU and _gate_rejects(training) is None):

@@ -178,11 +178,19 @@ class MachineOfNode(TypedDict):
     host: str | None
 
 
+class RatedOfNode(TypedDict):
+    results: int
+    games: int
+
+
 class TrustChanged(TypedDict):
     status: Literal["distrusted", "trusted"]
     node_id: str
     dry_run: bool
     was_distrusted: bool
+    was_outlier: bool
+    rated: RatedOfNode
+    """Its match results that do not count after a distrust, or count again after a trust."""
     since: Time | None
     released: int
     cancelled: int

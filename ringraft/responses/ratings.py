@@ -46,6 +46,21 @@ class RatedResult(TypedDict):
     is_rated: bool
     is_gate: bool
     distinct: int | None
+    node: str | None
+    is_set_aside: bool
+
+
+class SetAside(TypedDict):
+    node_id: str
+    reason: Literal["distrusted", "outlier"]
+    since: Time | None
+    """Null if none of its results count."""
+    cause: str
+
+
+class MatchWorkers(TypedDict):
+    set_aside: list[SetAside]
+    available: int | None
 
 
 class ResultRecorded(TypedDict):
@@ -74,6 +89,7 @@ class Bucket(TypedDict):
     bucket: int
     count: int
     digest: str
+    nodes_digest: str | None
 
 
 class Buckets(TypedDict):

@@ -391,6 +391,8 @@ class GauntletRow(PlanRow, GauntletFigures):
 
 class Gauntlet(PlanStatus, GauntletFigures, total=False):
     opponents: list[Opponent]
+    set_aside: dict[str, int]
+    """By worker: its games that do not count."""
 
 
 class SearchFigures(TypedDict, total=False):

@@ -40,6 +40,7 @@ from ringraft.state.training.decide import (
     game,
     generation,
     loop,
+    outlier,
     promotion,
     rollback,
     volume,
@@ -50,7 +51,7 @@ Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, voter),
-    *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, promotion, rollback),
+    *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(pool, schedule, notice, volume),
 )
 """The modules that have functions marked ``@decides``."""

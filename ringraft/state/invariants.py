@@ -127,7 +127,8 @@ def check_retries(tables: Tables, item: Item) -> None:
         return
     assert tables.version >= RETRIES_SINCE, f"{name} has a field that older voters cannot read"
     assert len(retries.failures) <= FAILURES_MAX, f"{name} remembers too many failures"
-    assert set(retries.avoided) <= {one[0] for one in retries.failures}, f"{name} avoids a worker that never failed it"
+    allowed = {one[0] for one in retries.failures}.union(item.spec.new.avoided_nodes)
+    assert set(retries.avoided) <= allowed, f"{name} avoids a worker that never failed it"
     assert sum(one[2] for one in retries.failures) <= item.attempt, f"{name} could get back more attempts than it used"
     most = GIVEN_BACK_MAX if item.spec.new.max_attempts > 1 else 0
     assert retries.given_back <= most, f"{name} got {retries.given_back} attempts back"

@@ -226,6 +226,8 @@ class HistoryEntry(Compact, frozen=True):
     at_wall_ms: int
 
 
+AVOIDED_NODES_MAX = 16
+
 WindowSize = tuple[int, int, int]
 """The (games, items, files) that a window holds at least."""
 
@@ -281,6 +283,8 @@ class NewItem:
     """Whether it is a training that continues the trainer's state of its dataset. It is set together with ``game``."""
     left_out: Annotated[Sums | None, Since(8)] = None
     """The sums over the excluded items within ``span``. Both are renewed at a grant if the exclusions have changed."""
+    avoided_nodes: Annotated[tuple[str, ...], Since(8)] = ()
+    """Sorted lower-case ids of workers that get the item only if no other one does, as after a failure on them."""
 
 
 @dataclass(frozen=True, slots=True)

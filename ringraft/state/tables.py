@@ -14,6 +14,7 @@ from ringraft.state.pools.records import PoolTables
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import DistrustRecord
 from ringraft.state.queue.storage.indexes import Indexes
+from ringraft.state.training import outliers
 from ringraft.state.training.answers import Answers
 from ringraft.state.training.campaigns import index_campaign
 from ringraft.state.training.generations import index_generation
@@ -43,6 +44,12 @@ class Tables(NoticeTables, Answers, PoolTables):
     def after_distrust(self, record: DistrustRecord, at: EntryContext) -> Mapping[RecordId, Any]:
         return pool.of_distrust(self, record, at)
 
+    def outlier_id(self, name: str) -> str | None:
+        return self.outliers[name].node_id if name in self.outliers else None
+
+    def after_trust(self, node_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
+        return outliers.after_trust(self, node_id, at)
+
     def why_stays_drained(self, node_id: str) -> str | None:
         if node_id.lower() in self.distrusts:
             return f"{node_id} is distrusted: run ringraft node trust {node_id}"
@@ -60,7 +67,7 @@ def _table_names() -> dict[str, str]:
 
 _TABLE_NAMES = _table_names()
 
-MATCHED_KINDS = ("drained", "game")
+MATCHED_KINDS = ("drained", "game", "outlier")
 """The records besides nodes that decide which workers can run an item. A change clears the cached matches."""
 
 

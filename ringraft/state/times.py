@@ -21,6 +21,11 @@ def rfc3339(wall_ms: int | None) -> str | None:
     return f"{_to_the_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
 
 
+def wall_ms_of(text: str | None) -> int:
+    """Read a time that ``rfc3339`` has formatted; 0 for None."""
+    return 0 if text is None else (datetime.fromisoformat(text) - EPOCH) // timedelta(milliseconds=1)
+
+
 @lru_cache(maxsize=4096)
 def _to_the_second(wall_s: int) -> str:
     """Format a time without its fraction. Cached, because neighbouring items have times within the same second."""

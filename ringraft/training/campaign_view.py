@@ -15,7 +15,9 @@ from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyR
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import idle_because
 from ringraft.state.training.datasets import key_of, size_of, source_of, window_of
+from ringraft.state.training.outliers import set_aside
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
+from ringraft.training.ratings.agreement import Checked, Share, checked
 from ringraft.training.ratings.statistics import Sprt, Tally
 
 TRAINING = "training"
@@ -26,6 +28,7 @@ MILLION = 1_000_000
 def view(tables: Tables, record: CampaignRecord) -> Campaign:
     """A campaign as the API shows it."""
     order, tally = record.order, tables.tallies[record.campaign_id.lower()]
+    games = counted_games(tables, tally).tally
     return {
         "campaign_id": record.campaign_id,
         "work_type": order.work_type,
@@ -50,13 +53,13 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
             "completed": tally.completed,
             "failed": tally.failed,
         },
-        "games": {"wins": tally.wins, "draws": tally.draws, "losses": tally.losses},
+        "games": {"wins": games.wins, "draws": games.draws, "losses": games.losses},
         "priority": order.priority,
         "share": order.share,
         "max_attempts": order.max_attempts,
         "timeout_s": None if order.timeout_ms is None else seconds(order.timeout_ms),
         "requirements": requirements_view(order.requirements),
-        "stop": {"elo": order.target_elo, "sprt": _sprt_view(order, tally)},
+        "stop": {"elo": order.target_elo, "sprt": _sprt_view(tables, order, tally)},
         "training": _training_view(tables, order, tally),
         "created_at": rfc3339(record.created_wall_ms),
         "changed_at": rfc3339(record.changed_wall_ms),
@@ -80,12 +83,21 @@ def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> 
     return rule
 
 
-def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> CampaignSprt | None:
+def counted_games(tables: Tables, tally: TallyRecord) -> Checked:
+    """A campaign's games without those of the workers that are set aside or doubted."""
+    shares = {
+        name: Share(Tally(wins, draws, losses), last_ms) for name, last_ms, wins, draws, losses in tally.by_worker
+    }
+    aside = set_aside(tables) if shares else {}
+    return checked(Tally(tally.wins, tally.draws, tally.losses), shares, aside, compare=True)
+
+
+def _sprt_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignSprt | None:
     if order.sprt is None:
         return None
     elo0, elo1, alpha, beta = order.sprt[0], order.sprt[1], order.sprt[2] / MILLION, order.sprt[3] / MILLION
     test = Sprt(elo0, elo1, alpha, beta, players_of(order.class_key))
-    games = Tally(tally.wins, tally.draws, tally.losses)
+    games = counted_games(tables, tally).tally
     return {
         "elo0": elo0,
         "elo1": elo1,

@@ -64,6 +64,7 @@ from ringraft.state.commands import Begin, Configure, FormVoters
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Entry, Epoch, Outcome
 from ringraft.state.records import VoterRecord
+from ringraft.state.training.outliers import set_aside
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.history import History
 from ringraft.telemetry.metrics import Metrics, Snapshot
@@ -480,7 +481,7 @@ class FakeCluster:
                 lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),
                 self.clock,
             )
-            node.results = Results(node.real_archive)
+            node.results = Results(node.real_archive, set_aside=lambda: set_aside(replica.machine.tables))
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()
         node.transfers = Transfers(

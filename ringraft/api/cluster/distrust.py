@@ -24,6 +24,7 @@ from ringraft.state.pools.decide import machine_of
 from ringraft.state.records import DatasetRecord, DistrustRecord, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training.exclusions import ORIGINS_SINCE, Filter, filter_of, rules_of
+from ringraft.state.training.outliers import is_outlier, set_aside
 from ringraft.state.view import rfc3339, totals_view
 
 COMMON: Final = {
@@ -81,7 +82,10 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
     found = [row for row in rows if row is not None]
     models = await influence.models_of(tables, own) if is_distrust else []
     node_id = known.node_id if known else original_id(tables, name)
-    if node_id is None and machine is None and not (found or models or name in tables.indexes.leases):
+    aside_ms = since_ms if is_distrust else set_aside(tables).get(name)
+    results, games = (0, 0) if aside_ms is None else await _results_of(call, name, aside_ms)
+    has_traces = found or models or results or name in tables.indexes.leases or name in tables.outliers
+    if node_id is None and machine is None and not has_traces:
         message = f"no node {op.node_id} is known, and no dataset has its games; `ringraft node list` shows the nodes"
         raise Problem("not_found", message)
     follow_ups = {one.spec.id for one in follow_ups_of(tables, name, since_ms)} if is_distrust else set()
@@ -92,6 +96,8 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
         "node_id": node_id or op.node_id,
         "dry_run": True,
         "was_distrusted": known is not None,
+        "was_outlier": is_outlier(tables, name),
+        "rated": {"results": results, "games": games},
         "since": rfc3339(since_ms or None),
         "released": len(tables.indexes.leases.get(name, {}).keys() - follow_ups) if is_distrust else 0,
         "cancelled": len(follow_ups),
@@ -100,6 +106,11 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
         "machine": {"pool": machine.pool, "host": machine.host or None} if machine and is_distrust else None,
         "join_token": None if join is None or has_ended(join, tables.wall_ms) else join.token_id,
     }
+
+
+async def _results_of(call: Call, name: str, since_ms: int) -> tuple[int, int]:
+    await call.node.replica.wait_archived()
+    return (0, 0) if call.node.results is None else await call.node.results.played_by(name, since_ms)
 
 
 async def _of_dataset(call: Call, dataset: DatasetRecord, own: Selection, *, is_distrust: bool) -> DatasetOfNode | None:
@@ -124,7 +135,7 @@ def routes() -> list[Route]:
     def one(name: str, summary: str, doc: str) -> Route:
         return Route("POST", f"/admin/{name}", change, (Role.DEVELOPER,), summary, "admin", writes=True,
                      body=BODIES[name], answers=[Answer(200, "What changed, or would.", TrustChanged)],
-                     problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"),
+                     problems=("not_found", "conflict", "idempotency_mismatch", "queue_full", "rate_limited"),
                      body_example={"node_id": "w1"}, doc=doc)  # fmt: skip
 
     return [

@@ -21,12 +21,14 @@ from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
 from ringraft.problems.lineage import of_lineages
+from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
 from ringraft.problems.training import of_ratings, of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
+from ringraft.training.history.lines import Verdicts
 
 LISTED_MAX: Final = 200
 SUBJECT_CHARS_MAX: Final = 512
@@ -79,6 +81,7 @@ def include_sources(service: Service) -> None:
         pools=lambda tables: of_pools(tables, pools.problems_and_waits(), node.settings.notify),
         training=of_training,
         lineages=of_lineages,
+        outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,
     )
@@ -112,7 +115,8 @@ def verdict_check(service: Service) -> Callable[[], Awaitable[None]]:
     """The body of the background loop that lists the trainings which have stopped improving."""
     node, results = service.node, service.node.results
     assert results is not None
-    refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, node.archive, results))
+    verdicts = Verdicts(node.archive, results)
+    refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, verdicts))
 
     async def check() -> None:
         # The ratings go on being computed, and the last answer stands until the next check.

@@ -34,7 +34,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
-from ringraft.state.model import GANG_SIZE_MAX, WAITING_CHARS_MAX, Limits, WindowSize
+from ringraft.state.model import AVOIDED_NODES_MAX, GANG_SIZE_MAX, WAITING_CHARS_MAX, Limits, WindowSize
 from ringraft.state.queue.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.training.decide.dataset import STATE_FILES_MAX
@@ -155,6 +155,9 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "target_node": Field(Nullable(NODE_ID), "Only this node may run the item."),
         "excluded_nodes": Field(
             Nullable(Array(NODE_ID, limits.excluded_nodes_max)), "These nodes may not run the item."
+        ),
+        "avoided_nodes": Field(
+            Nullable(Array(NODE_ID, AVOIDED_NODES_MAX)), "These nodes get the item only if no other one takes it."
         ),
         "unique_key": Field(Nullable(NAME), "At most one unfinished item can have this key."),
         "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),

@@ -316,6 +316,7 @@ class Submission:
             grace_ms=None if (grace_s := find("grace_s")) is None else round(grace_s * 1000),
             experiment=(dataset.get("name") or "") if dataset else "",
             window=window,
+            avoided_nodes=tuple(sorted({name.lower() for name in find("avoided_nodes") or ()})),
         )
 
     def with_models(self, body: Body, config: Body, variant: str, pointer: str, faults: list[Fault]) -> Body:

@@ -26,12 +26,14 @@ from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Numb
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
 from ringraft.responses.parts import Items, Json, Page
-from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, RatedResult, Rating, ResultRecorded
+from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorkers, RatedResult, Rating, ResultRecorded
 from ringraft.state.commands import Add, Record
 from ringraft.state.training.datasets import SEPARATOR, joined
-from ringraft.training.history.leaderboard import rating_view, result_view
+from ringraft.state.training.outliers import set_aside
+from ringraft.training.history.leaderboard import rating_view, result_view, workers_view
 from ringraft.training.history.progress import origins
-from ringraft.training.history.results import Results, digest_of
+from ringraft.training.history.result_table import digest_of
+from ringraft.training.history.results import Results
 from ringraft.training.ratings.results import (
     BUCKETS,
     GAMES_MAX,
@@ -191,7 +193,13 @@ async def history(call: Call) -> Page[RatedResult]:
         found, cursor = await results_of(call).history(config, query.get("cursor"), query.get("limit", PAGE_DEFAULT))
     except BadCursor:
         raise _bad_cursor() from None
-    return {"items": [result_view(result) for result in found], "next_cursor": cursor}
+    aside = set_aside(call.node.replica.machine.tables)
+    return {"items": [result_view(result, aside) for result in found], "next_cursor": cursor}
+
+
+async def workers(call: Call) -> MatchWorkers:
+    """Return the workers whose results do not count."""
+    return workers_view(call.node.replica.machine.tables, call.query.get("config"))
 
 
 def _bad_cursor() -> Problem:
@@ -328,8 +336,13 @@ async def sync_status(call: Call) -> EloSync:
 
 async def sync_buckets(call: Call) -> Buckets:
     """Return the result count and digest of each hash bucket of the result log. Voters compare these to sync."""
-    found = await results_of(call).buckets()
-    return {"buckets": [{"bucket": at, "count": one.count, "digest": one.digest} for at, one in sorted(found.items())]}
+    found = sorted((await results_of(call).buckets()).items())
+    return {
+        "buckets": [
+            {"bucket": at, "count": one.count, "digest": one.digest, "nodes_digest": one.nodes_digest}
+            for at, one in found
+        ]
+    }
 
 
 async def sync_results(call: Call) -> Items[Json]:
@@ -359,9 +372,16 @@ def routes() -> list[Route]:
               answers=[Answer(200, "A page, strongest first within each variant.", Leaderboard)],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
-              doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats.",
+              doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats. "
+                  "`node` is the worker that played; null for games played elsewhere. A result that `is_set_aside` "
+                  "does not count.",
               answers=[Answer(200, "A page, newest first.", Page[RatedResult])],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
+        Route("GET", "/elo/workers", workers, (Role.READER,), "List the workers whose results do not count", "training",
+              doc="Planners read this. `available` is the number of workers that can play matches now; null until "
+                  "every voter runs release 0.4 or later.",
+              answers=[Answer(200, "Sorted by node id.", MatchWorkers)], consistency=Consistency.LINEARIZABLE,
+              query={"config": Field(CONFIG.type, "The variant that the `available` workers must offer.")}),
         Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Record games that were played elsewhere", "training",
               answers=[Answer(200, "The games were recorded, or already existed.", ResultRecorded)],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,

@@ -19,7 +19,8 @@ from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
 from ringraft.responses.ratings import VoterSync
 from ringraft.state.view import rfc3339
-from ringraft.training.history.results import Bucket, Results, digest_of
+from ringraft.training.history.result_table import Bucket, digest_of
+from ringraft.training.history.results import Results
 from ringraft.training.ratings.results import BUCKETS, GameResult
 
 log = logging.getLogger(__name__)
@@ -68,7 +69,7 @@ class EloSync:
             report["results"] = sum(each.count for each in theirs.values())
             ours = await results.buckets()
             for number in sorted(theirs):
-                if theirs[number] != ours.get(number):
+                if theirs[number].may_add_to(ours.get(number)):
                     report["pulled"] += await self._pull(results, node_id, number)
             report["is_same"] = digest_of(theirs) == digest_of(await results.buckets())
         except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
@@ -106,7 +107,7 @@ def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
-                found[number] = Bucket(count, digest)
+                found[number] = Bucket(count, digest, row.get("nodes_digest"))
             case _:
                 raise PeerError("another voter sent a malformed digest of its game results")
     return found

@@ -47,12 +47,13 @@ from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import with_game
+from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
-from ringraft.training.plan_item import WORK_TYPE, plan_item
+from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE, plan_item
 from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.steps import Reporter
+from ringraft.training.planners.steps import FinishedItem, Reporter
 from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
@@ -229,7 +230,13 @@ class Plans:
         return cast(PlanRow, {**requested, **scalars(report), "created_at": first["created_at"]})
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
-        return await report_of(name, item, self._kind.report, call.node.replica.machine.item, partial(find_item, call))
+        machine = call.node.replica.machine
+        known = {CLUSTER_FIELD: {"set_aside": set_aside(machine.tables)}}
+
+        def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Json:
+            return self._kind.report(work_id, {**config, **known}, done)
+
+        return await report_of(name, item, report, machine.item, partial(find_item, call))
 
 
 def _as_params(game: Description, config: Body) -> list[Fault]:

@@ -50,7 +50,13 @@ async def trust(target: Target, node_id: str, dry_run: bool) -> None:
     state = "would be trusted again" if dry_run else "is trusted again"
     verb = "would include" if dry_run else "included"
     rows = (f"{one['dataset']}: {verb} {games_in_files(one['changed'])}" for one in done["datasets"])
-    render(done, f"{done['node_id']} {state if done['was_distrusted'] else 'was not distrusted'}", *rows)
+    state = state if done["was_distrusted"] or done["was_outlier"] else "was not distrusted"
+    render(done, f"{done['node_id']} {state}", *rows, *_rated(done, verb))
+
+
+def _rated(done: Answer, verb: str) -> list[str]:
+    results, games = done["rated"]["results"], done["rated"]["games"]
+    return [f"ratings: {verb} {plural(games, 'game')} in {plural(results, 'result')}"] if results else []
 
 
 def _ranges(numbers: list[int]) -> str:
@@ -68,6 +74,7 @@ def _distrusted(done: Answer) -> list[str]:
         found.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")
     for one in done["datasets"]:
         found.append(f"{one['dataset']}: {'would exclude' if would else 'excluded'} {games_in_files(one['changed'])}")
+    found += _rated(done, "would exclude" if would else "excluded")
     for one in done["models"]:
         own = f" ({_ranges(one['trained_on_it'])} on the worker itself)" if one["trained_on_it"] else ""
         what = "were trained on its games or on it, or descend from such a model"

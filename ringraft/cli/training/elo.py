@@ -101,9 +101,19 @@ commands.read(
     "rated, and give only a provisional rating to a model that has no other games.",
     Rows("items", {"CONFIG": "config", "ENDED": lambda row: ago(row["at"]),
                    "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
-                   "?RATED": lambda row: row["is_rated"] and not row.get("is_gate"), "WORK ID": "work_id",
-                   "?GATE": lambda row: bool(row.get("is_gate"))}, "no results yet"),
+                   "?RATED": lambda row: row["is_rated"] and not (row.get("is_gate") or row.get("is_set_aside")),
+                   "WORK ID": "work_id",
+                   "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node")},
+         "no results yet"),
     example="elo history --config hex8_2p --limit 20", options=[CONFIG, LIMIT],
+)  # fmt: skip
+commands.read(
+    "workers", Ratings.workers, "List the workers whose match results do not count.\n\n"
+    "They are distrusted, or their results differ from the other workers'. `ringraft node trust` brings them back.",
+    Rows("set_aside", {"NODE": "node_id", "!REASON": "reason", "CAUSE": "cause",
+                       "SINCE": lambda row: ago(row["since"]) or "always"},
+         "all workers' results count"),
+    example="elo workers",
 )  # fmt: skip
 
 

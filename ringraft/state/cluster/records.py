@@ -151,5 +151,13 @@ class ClusterTables(QueueTables):
         """The records that change with a worker's distrust."""
 
     @abstractmethod
+    def outlier_id(self, name: str) -> str | None:
+        """The id of a worker (lower-case id) that is or was an outlier. Its node may be forgotten."""
+
+    @abstractmethod
+    def after_trust(self, node_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
+        """The records that change when a worker is trusted."""
+
+    @abstractmethod
     def why_stays_drained(self, node_id: str) -> str | None:
         """The reason why a node must not be undrained, or None."""

@@ -28,6 +28,7 @@ from ringraft.state.training.games import (
     with_game,
     with_late_game,
 )
+from ringraft.state.training.outliers import MATCH_TYPES, OUTLIER, is_outlier
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.results import RATING_GAMES_SINCE, RATING_ID
 
@@ -57,6 +58,8 @@ class Answers(TrainingTables):
         return group in self.loops and self.loops[group].step == parent
 
     def refusal(self, shape: ShapeKey, node_id: str, offer: bytes) -> str | None:
+        if self.outliers and shape[0] in MATCH_TYPES and is_outlier(self, node_id):
+            return OUTLIER
         if offer and (why := game_refusal(self, shape, offer)) is not None:
             return why
         return TOO_OLD if self.games and is_too_old(self, shape, node_id) else None

@@ -24,6 +24,15 @@ class UnpinFile(Op):
     sha256: bytes
 
 
+@command("mark_outlier", since=8)
+class MarkOutlier(Op):
+    """Set a worker's match results aside, and give it no more matches. Result: ``{status: marked, node_id}``."""
+
+    node_id: str
+    since_wall_ms: int
+    cause: str
+
+
 @command("create_campaign", is_keyed=True)
 class CreateCampaign(Op):
     """Create a campaign. Result: ``{status: created|exists, campaign_id}``."""

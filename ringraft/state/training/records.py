@@ -118,6 +118,8 @@ class TallyRecord(Stored):
     """The error of the newest failed item, until an item completes."""
     file_counts: Annotated[tuple[int, ...], Since(6)] = ()
     """Training campaigns: the number of files of each self-play item in the window; empty if each has one."""
+    by_worker: Annotated[tuple[tuple[str, int, int, int, int], ...], Since(8)] = ()
+    """With a sequential test: (lower-case node id, time of its last item, wins, draws, losses), the newest last."""
 
 
 @record
@@ -585,6 +587,19 @@ class AncestryRecord(Stored):
     mixing: Mixing | None = None
 
 
+@stored("outlier", key=lambda one: one.node_id.lower(), since=8)
+class OutlierRecord(Stored):
+    """A worker whose match results differ from the others', or one that was trusted. It outlives the node's record."""
+
+    node_id: str
+    wall_ms: int
+    """When it was found, or trusted."""
+    since_wall_ms: int | None = None
+    """Its results from this time on do not count. None if it was trusted."""
+    cause: str = ""
+    """For display only."""
+
+
 class Offers(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
@@ -611,6 +626,7 @@ class TrainingTables(ScheduleTables):
     campaigns: dict[str, CampaignRecord]
     tallies: dict[str, TallyRecord]
     paces: dict[str, PaceRecord]
+    outliers: dict[str, OutlierRecord]
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]

@@ -60,7 +60,7 @@ NAMES_SHOWN = 3
 
 DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
 STATE_TAKEN = "trainer_state"
-OUT_OF_SERVICE, FAILED_IT = "out_of_service", "failed_it"
+OUT_OF_SERVICE, FAILED_IT, AVOIDED = "out_of_service", "failed_it", "avoided"
 TEMPORARY = frozenset({OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
@@ -497,7 +497,8 @@ def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[
     workers = [node for node in tables.nodes.values() if node.is_worker]
     codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unhealthy) for node in workers}
     avoided = () if one.spec.retries is None else one.spec.retries.avoided
-    codes |= {node_id: FAILED_IT for node_id in codes if node_id.lower() in avoided}
+    asked = one.spec.new.avoided_nodes
+    codes |= {name: AVOIDED if name.lower() in asked else FAILED_IT for name in codes if name.lower() in avoided}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
 
 

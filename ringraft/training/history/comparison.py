@@ -16,6 +16,7 @@ from ringraft.training.history.experiments import NAMES_SHOWN, differing, label,
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.answers import between, interval_view
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
+from ringraft.training.ratings.statistics import Interval
 
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
@@ -95,7 +96,7 @@ def _measured(line: Line) -> list[str]:
         return confirmed
     # Only gate games reach the anchor, but the models may have played each other.
     best = line.rated[str(line.best)].model
-    linked = [model for model in own if line.ratings.difference(line.rated[model].model, best) is not None]
+    linked = [model for model in own if line.ratings.are_linked(line.rated[model].model, best)]
     return linked if len(linked) > 1 else []
 
 
@@ -124,9 +125,9 @@ def _verdict(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> Ex
     if rating.model == top.model:
         detail = f"{leader} and {label(rival['name'])} arrived at the same model file."
         return {**early, "state": "same", "answer": "Same model", "detail": detail}
-    lead = ratings.difference(top.model, rating.model)
-    assert lead is not None
-    return {**early, **between(leader, label(rival["name"]), lead)}
+    gap = ratings.difference(rating.model, top.model)
+    assert gap is not None
+    return {**early, **between(leader, label(rival["name"]), Interval(-gap.value, -gap.high, -gap.low))}
 
 
 def _with_unequal_matches(verdict: ExperimentsVerdict, entries: Sequence[Entry]) -> ExperimentsVerdict:

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 from ringraft.responses import ratings
+from ringraft.state.queue.scheduling.policy import able_workers
+from ringraft.state.records import CampaignOrder
+from ringraft.state.tables import Tables
+from ringraft.state.training.campaigns import shape_of
+from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import (
@@ -40,7 +46,7 @@ def rating_view(rank: int, rating: Rating, seen: Mapping[str, int]) -> ratings.R
     }
 
 
-def result_view(result: GameResult) -> ratings.RatedResult:
+def result_view(result: GameResult, aside: Mapping[str, int]) -> ratings.RatedResult:
     wins, draws, losses = result.pair or result.counts or (None, None, None)
     return {
         "key": result.key,
@@ -56,4 +62,20 @@ def result_view(result: GameResult) -> ratings.RatedResult:
         "is_rated": result.is_rated,
         "is_gate": result.is_gate,
         "distinct": result.distinct,
+        "node": result.node,
+        "is_set_aside": result.at_wall_ms >= aside.get((result.node or "").lower(), math.inf),
     }
+
+
+def workers_view(tables: Tables, variant: str | None) -> ratings.MatchWorkers:
+    rows: list[ratings.SetAside] = []
+    for name, since_ms in sorted(set_aside(tables).items()):
+        since = rfc3339(since_ms or None)
+        if (one := tables.distrusts.get(name)) is not None:
+            rows.append({"node_id": one.node_id, "reason": "distrusted", "since": since, "cause": one.why})
+        else:
+            found = tables.outliers[name]
+            rows.append({"node_id": found.node_id, "reason": "outlier", "since": since, "cause": found.cause})
+    shape = shape_of(tables, CampaignOrder("evaluation", b"", class_key=variant or ""))
+    available = sum(1 for _ in able_workers(tables, shape)) if tables.version >= OUTLIERS_SINCE else None
+    return {"set_aside": rows, "available": available}

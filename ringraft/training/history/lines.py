@@ -10,6 +10,7 @@ from typing import Any
 
 from ringraft.archive.store import Archive
 from ringraft.responses.ratings import Verdict
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
@@ -23,6 +24,10 @@ from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.verdict import verdict
 
 MODELS_MAX = 1000
+GATES_MAX, GATE_STEPS_MAX = 4, 100
+"""How many of the newest trainings are followed to their gates, and how far."""
+REUSED_AGENTS_MIN, REUSED_MS_PER_AGENT, REUSED_MS_MAX = 100, 100, 300_000
+"""From this many agents on, a verdict stands for so long. Its fit then takes well under 1 % of a core."""
 RATINGS_WAIT_S = 15.0
 """The time that a reader waits for the ratings. Their computation continues after it gives up."""
 UNTRAINED: dict[str, Any] = {"work_id": None, "parent": None, "name": None, "bytes": None, "losses": {}}
@@ -45,6 +50,8 @@ class Line:
     ratings_age_s: int = 0
     abandoned: frozenset[str] = frozenset()
     """The models that a rollback has left behind, unless one was made the best again."""
+    in_gate: frozenset[str] = frozenset()
+    """The models that are being judged."""
 
 
 async def read_lines(
@@ -67,6 +74,7 @@ async def read_lines(
         ratings, age_s = await results.recent_ratings(variant)
     configs = dict(tables.configs)
     recorded = [list(generations.numbers(tables, key)) if generations.newest(tables, key) else [] for key in keys]
+    in_gate = {key: _in_gate(tables, key, rows[-GATES_MAX:]) for key, (rows, _) in zip(keys, trained, strict=True)}
 
     def build() -> list[Line]:
         named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
@@ -75,7 +83,7 @@ async def read_lines(
         for key, models, numbers in zip(keys, trained, recorded, strict=True):
             line = _line(key, configs.get(key), models, others, ratings, rated, now_ms)
             line = _with_recorded(line, tables, key, numbers, limit)
-            lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s)))
+            lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
     return await asyncio.to_thread(build)
@@ -87,7 +95,49 @@ def verdict_of(line: Line) -> Verdict:
     agents = {model: line.rated[model].model if model in line.rated else model for model in own}
     numbers = {agent: line.generations[model] for model, agent in agents.items()}
     best = agents.get(line.best or "")
-    return view(verdict(line.ratings, list(numbers), best), numbers, best)
+    after = line.generations.get(line.best or "", 0)
+    in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
+    return view(verdict(line.ratings, list(numbers), best), numbers, best, in_gate)
+
+
+class Verdicts:
+    """The verdicts that the leader watches. A long run's are reused, because each new result costs a fit."""
+
+    def __init__(self, archive: Archive, results: Results) -> None:
+        self._archive, self._results = archive, results
+        self._known: dict[tuple[str, bytes], tuple[Verdict, int]] = {}
+        """By key and best model: a verdict, and the log time until which it stands."""
+
+    async def of(self, tables: Tables, key: str) -> Verdict:
+        """Raises ArchiveBusy, TimeoutError."""
+        name, now_ms = (key, tables.configs[key].model if key in tables.configs else b""), tables.log_ms
+        self._known = {other: one for other, one in self._known.items() if now_ms < one[1]}
+        if name in self._known:
+            return self._known[name][0]
+        variant = key.partition(SEPARATOR)[0]
+        [line] = await read_lines(self._archive, self._results, tables, variant, [key], tables.wall_ms)
+        found = await asyncio.to_thread(verdict_of, line)
+        if (agents := len(line.ratings.rows)) >= REUSED_AGENTS_MIN:
+            self._known[name] = found, now_ms + min(REUSED_MS_PER_AGENT * agents, REUSED_MS_MAX)
+        return found
+
+
+def _in_gate(tables: Tables, key: str, newest: Sequence[Mapping[str, Any]]) -> frozenset[str]:
+    """The models whose gates have not ended. ``newest`` are the details of the last trained ones."""
+    found = set()
+    for loop in tables.loops.values():
+        if loop.key == key and not loop.has_ended:
+            history, step = unpacked_map(loop.report).get("history", ()), tables.items.get(loop.step)
+            found |= {one.get("model") for one in history if one.get("promoted") is None}
+            found.add(None if step is None else unpacked_map(step.spec.new.config).get("candidate"))
+    for row in newest:
+        step = tables.items.get(row["work_id"].lower())
+        for _ in range(GATE_STEPS_MAX):
+            if step is None or step.end is None:
+                break
+            step = tables.items.get((step.end.then or "").lower())
+        found.add(row["model"] if step is not None and step.end is None else None)
+    return frozenset(filter(None, found))
 
 
 def _line(

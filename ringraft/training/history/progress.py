@@ -129,7 +129,7 @@ def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
     """For each variant, the time of its newest model or rated game."""
     sql = (
         "SELECT config, MAX(at) FROM (SELECT config, at_wall_ms AS at FROM trained UNION ALL "
-        "SELECT config, (SELECT MAX(at_wall_ms) FROM result WHERE config = known.config) FROM result_config AS known"
+        "SELECT config, (SELECT MAX(at_wall_ms) FROM game_result WHERE variant = own.id) FROM game_variant AS own"
         ") WHERE at IS NOT NULL GROUP BY config"
     )
     return dict(connection.execute(sql).fetchall())

@@ -3,7 +3,8 @@
 Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
 passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
 them. Games that raised an error and the games of failed items count as errors, not as games. Repeated games are no
-evidence, so the gauntlet ends undecided when further rounds would only repeat games.
+evidence, so the gauntlet ends undecided when further rounds would only repeat games. The games of a faulty worker
+are played again before it decides; see ``checking``.
 
 With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
 must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
@@ -23,9 +24,11 @@ from ringraft.games.arguments import JUDGING_FIELDS, NAMED_AGENT, PARAMS, PLAYER
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
+from ringraft.training.planners import checking
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
+from ringraft.training.ratings import agreement
 from ringraft.training.ratings.purpose import TEST_PART
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
@@ -51,7 +54,7 @@ RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
 ROUND_STATE: Final = frozenset(
     {"gauntlet", "round", "asked", "tallies", "repeats", "errors", "first_error", "opponents", "over", "promoted"}
-)
+) | {checking.FIELD}
 """The fields of a plan's config that hold the gauntlet's progress and not its parameters."""
 
 BODY: Final = Object(
@@ -142,30 +145,35 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
             report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
         )
     asked = int(config.get("asked", 0))
-    rest = min(gauntlet.games_per_round, gate.games - asked)
-    if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
+    rest = min(gauntlet.games_per_round, gate.games + found.ledger.extra_games - asked)
+    has_games = any(one.games for one in found.ledger.totals.values())
+    if not has_games and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
         return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
     undecided = [name for name, tally in found.tallies.items() if gate.decide(tally) is Decision.UNDECIDED]
     is_exhausted = all(found.tallies[opponent].weight < EXHAUSTED_WEIGHT for opponent in undecided)
-    if report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted:
+    is_ending = report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted
+    extra = found.ledger.take_extra(found.checked, min(gauntlet.games_per_round, gate.games), is_ending=is_ending)
+    if is_ending and extra is None:
         report |= {"rounds": round_number, "state": "done"}
         return _conclude(gauntlet, name, config, report) if config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
+    opponents, rest, avoided = extra or (undecided, rest, found.ledger.avoided(found.checked.values()))
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
-        if opponent in undecided:
+        if opponent in opponents:
             part = f"o{index}" if config.get("promote") else f"{TEST_PART}.o{index}"
-            seed = _seed(gauntlet, name, index)
-            spawn += gauntlet.judge.match(name, part, (gauntlet.candidate, opponent), range(asked, asked + rest), seed)
+            seed, games = _seed(gauntlet, name, index), range(asked, asked + rest)
+            spawn += gauntlet.judge.match(name, part, (gauntlet.candidate, opponent), games, seed, avoided)
     following = dict(config) | {
         "gauntlet": name,
         "gate": not gate.is_open,
         "opponents": list(gauntlet.opponents),
         "round": round_number + 1,
         "asked": asked + rest,
-        "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.tallies.items()},
-        "repeats": {opponent: [t.pairs, t.equal_pairs] for opponent, t in found.tallies.items() if t.pairs},
+        "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.ledger.totals.items()},
+        "repeats": {opponent: [t.pairs, t.equal_pairs] for opponent, t in found.ledger.totals.items() if t.pairs},
+        **found.ledger.stored(),
         "errors": found.errors,
         "first_error": found.first_error,
         "over": best if config.get("promote") else None,
@@ -262,24 +270,31 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedI
 class Count:
     """The candidate's results so far against each of its opponents."""
 
-    tallies: dict[str, Tally]
-    """The candidate's wins, draws and losses against each opponent."""
+    ledger: checking.Ledger
+    checked: dict[str, agreement.Checked]
     errors: int
     """Games that did not finish."""
     first_error: str | None
+
+    @property
+    def tallies(self) -> dict[str, Tally]:
+        """The candidate's wins, draws and losses that count, against each opponent."""
+        return {opponent: one.tally for opponent, one in self.checked.items()}
 
 
 def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
     """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
     before, pairs = config.get("tallies") or {}, config.get("repeats") or {}
     tallies = {name: Tally(*before.get(name, (0, 0, 0)), *pairs.get(name, ())) for name in gauntlet.opponents}
-    count = Count(tallies, config.get("errors") or 0, config.get("first_error"))
+    count = Count(
+        checking.Ledger(gauntlet.judge, config, tallies), {}, config.get("errors") or 0, config.get("first_error")
+    )
     for work_id, each in sorted(done.items()):
         match = MATCH_ID.search(work_id) if "round" in config else None
         if match is None:
             continue
         if each.tally is not None:
-            tallies[gauntlet.opponents[int(match[1])]] += each.tally
+            count.ledger.add(gauntlet.opponents[int(match[1])], each)
             errors, error = (
                 each.reported.get("errors"),
                 str(each.reported.get("first_error") or "a game ended with an error"),
@@ -290,6 +305,7 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
         count.errors += errors
         if errors and count.first_error is None:
             count.first_error = error[:ERROR_CHARS_MAX]
+    count.checked = count.ledger.checked()
     return count
 
 
@@ -306,6 +322,8 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     total = sum(tallies.values(), Tally())
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
     warning = repeats.warning(repeated.games, repeated.distinct)
+    warning = agreement.warning([*count.checked.values()]) or (warning and f"against {most_repeated}: {warning}")
+    set_aside = agreement.set_aside_games(count.checked.values())
     return {
         "board_type": gauntlet.game.board_type,
         "num_players": gauntlet.game.players,
@@ -318,7 +336,8 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
         "losses": total.losses,
         "errors": count.errors,
         "first_error": count.first_error,
-        **({"warning": f"against {most_repeated}: {warning}"} if warning else {}),
+        **({"warning": warning} if warning else {}),
+        **({"set_aside": set_aside} if set_aside else {}),
         "opponents": [
             {
                 "opponent": opponent,

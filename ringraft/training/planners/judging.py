@@ -2,7 +2,7 @@
 
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
-first agent. Only those measure the gain.
+agents. Only those measure the gain.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from ringraft.state.training.results import RATING_PART
+from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import CLUSTER_FIELD
 from ringraft.training.planners.game import Game
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
@@ -98,6 +99,10 @@ class Standing:
     """Those of the newest models."""
     choices: int
     """How often a user has set the best model."""
+    set_aside: Mapping[str, int]
+    """The workers whose results do not count, with the time from which."""
+    workers: int | None
+    """How many workers can play its matches. None while a voter is older than release 0.4."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:
@@ -112,6 +117,8 @@ class Standing:
             known.get("newest_generation", 0),
             known.get("generations", {}),
             known.get("choices", 0),
+            known.get("set_aside", {}),
+            known.get("workers"),
         )
 
     def has_newer_best(self, candidate: str) -> bool:
@@ -141,12 +148,21 @@ class Judge:
         peer = config.get(CLUSTER_FIELD, {}).get("peer")
         return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE), peer)
 
-    def match(self, name: str, part: str, players: tuple[str, str], games: range, seed: int | None) -> list[Item]:
+    def match(
+        self,
+        name: str,
+        part: str,
+        players: tuple[str, str],
+        games: range,
+        seed: int | None,
+        avoided: Sequence[str] = (),
+    ) -> list[Item]:
         """Create the evaluation items that play the ``games`` of a match of plan ``name``, by their numbers."""
         fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
         sizes = {first: min(self.games_per_item, games.stop - first) for first in games[:: self.games_per_item]}
         return [
             self.game.item(f"{name}.{part}.{at}", name, "evaluation", fields | {"num_games": size, "first_game": at})
+            | ({"avoided_nodes": list(avoided)} if avoided else {})
             for at, size in sizes.items()
         ]
 
@@ -162,7 +178,9 @@ class Judge:
         rounds = int((turn + 1) * wanted) - int(turn * wanted)
         count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
         shares: Counter[str] = Counter()
-        opponents = _opponents(best, earlier, self.game.baselines[0], count, turn)
+        # A built-in game's other agents are slow searches that measure nothing new.
+        agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
+        opponents = _opponents(best, earlier, agents, count, turn)
         if self.peer and self.peer != best and (count > 2 or turn % 2):
             opponents[-1] = self.peer
         for place, opponent in enumerate(opponents):
@@ -175,13 +193,19 @@ class Judge:
         return items
 
 
-def _opponents(best: str, earlier: Earlier, anchor: str, count: int, turn: int) -> list[str]:
-    """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the anchor."""
-    weights = {model: 2 if earlier[-1][0] - number < NEAR else 1 for number, model in reversed(earlier)}
+def _opponents(best: str, earlier: Earlier, agents: Sequence[str], count: int, turn: int) -> list[str]:
+    """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the ``agents``.
+
+    The first agent is the anchor. The others together get as many turns as it does.
+    """
+    weights: dict[str, float] = {
+        model: 2 if earlier[-1][0] - number < NEAR else 1 for number, model in reversed(earlier)
+    }
     weights.pop(best, None)
-    previous, *others = weights | {anchor: 1}
+    weights |= {agent: 1 / (len(agents) - 1) if place else 1 for place, agent in enumerate(agents)}
+    previous, *others = weights
     if not others:
         return [previous] * count
-    bounds = list(accumulate(weights.get(each, 1) for each in others))
+    bounds = list(accumulate(weights[each] for each in others))
     offset = turn * GOLDEN_RATIO % 1
     return [previous, *(others[bisect(bounds, (at + offset) / (count - 1) * bounds[-1])] for at in range(count - 1))]

@@ -13,7 +13,7 @@ model, by a promotion or a rollback, the loop drops what it was doing and goes o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from typing import Any, Final
 
 from ringraft.base.schema import ID, INTEGER_MAX, Anything, Boolean, Field, Integer, Map, Nullable, Number, Object
@@ -40,9 +40,11 @@ from ringraft.state.training.results import (
 )
 from ringraft.training.catalog import BOARD
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.planners import checking
 from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step
+from ringraft.training.ratings import agreement
 from ringraft.training.ratings.purpose import GATE_PART
 from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
@@ -61,6 +63,8 @@ WINDOW_MAX: Final = 256
 """The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 TRIES_MAX: Final = 3
 """Maximum training items for one generation before the loop fails."""
+GATE_STATE: Final = ("judged", checking.FIELD)
+"""The fields of a loop's config that hold the games of a gate that needs another step."""
 NO_MATCH: Final = "no game of the match finished"
 
 BODY: Final = Object(
@@ -200,6 +204,8 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         "end": _end,
     }
     config = changed(config, config.get(CLUSTER_FIELD, {}).get("changes", {}))
+    if config.get("step") != "promote" or config.get("resumed"):
+        config = {key: value for key, value in config.items() if key not in GATE_STATE}
     loop = Loop.of(config, name)
     known = _with_rating_errors(config, done) | {"gate": not loop.judge.gate.is_open}
     if "files" in known and needs_dataset(known):
@@ -449,10 +455,17 @@ def _number(value: Any) -> float | None:
 def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Promote the candidate if it passed the gate. Then start the next generation or the final match."""
     gate, standing = _gate(loop, config), Standing.of(config)
-    tally, errors = _count(done, gate.games)
-    if done and not tally.games:
-        return _failed(loop, config, NO_MATCH, done, TALLY)
     best, candidate = config.get("best"), config["candidate"]
+    opponent = candidate if gate.is_open else config["best"]
+    ledger = _ledger(replace(loop.judge, gate=gate), config, opponent, done)
+    total, found, asked = ledger.totals[opponent], ledger.checked(), gate.games + ledger.extra_games
+    if done and not total.games:
+        return _failed(loop, config, NO_MATCH, done, TALLY)
+    if extra := ledger.take_extra(found, gate.games, is_ending=True):
+        part, numbers = f"{_generation_part(config)}.{GATE_PART}", range(asked, asked + extra.games)
+        items = loop.judge.match(name, part, (candidate, opponent), numbers, _seed(loop, part), extra.avoided)
+        return _next_step(loop, name, config | {"judged": list(astuple(total)), **ledger.stored()}, "promote", items)
+    tally, errors = found[opponent].tally, asked - total.games if done else 0
     is_better = gate.decide(tally) is Decision.BETTER
     has_score = tally.games > 0 and not gate.is_open
     generation = config.get("generation", 0)
@@ -469,11 +482,13 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
         "positions": config.get("positions", 0),
         "losses": config.get("losses"),
     }
-    known = {key: value for key, value in config.items() if key not in ("candidate", "losses", "positions", "played")}
+    ended = ("candidate", "losses", "positions", "played", *GATE_STATE)
+    known = {key: value for key, value in config.items() if key not in ended}
     known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
     known["best"] = candidate if is_better else best
     known["first"] = config.get("first") or candidate
     known["warning"] = repeats.warning(tally.games, tally.distinct) if has_score else None
+    known["warning"] = agreement.warning([found[opponent]]) or known["warning"]
     if best is None:
         # The first model plays the agent with the fixed rating. Later models are rated through the first.
         part = f"rate{_repeat_part(config)}" if "choices" in config else "rate"
@@ -489,6 +504,16 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     promotes = is_better and standing.best in (None, best)
     step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
     return replace(step, result={**step.result, **standing.promotion(candidate)}) if promotes else step
+
+
+def _ledger(
+    judge: Judge, config: Mapping[str, Any], opponent: str, done: Mapping[str, FinishedItem]
+) -> checking.Ledger:
+    """The games of one match: those in ``done``, and those of its earlier steps."""
+    ledger = checking.Ledger(judge, config, {opponent: Tally(*config.get("judged", ()))})
+    for _, each in sorted(done.items()):
+        ledger.add(opponent, each)
+    return ledger
 
 
 def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[dict[str, Any]]) -> Step:
@@ -507,11 +532,14 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Finis
     """Report how much stronger the last model is than the first."""
     # A loop of one generation has only the first model's match against the anchor here.
     needed = _of_part(done, name, "final") | _of_part(done, name, "rate")
-    if needed and not _count(needed, 0)[0].games:
+    if needed and not any(each.tally and each.tally.games for each in needed.values()):
         return _failed(loop, config, NO_MATCH, needed, TALLY)
     done = _of_part(done, name, "final")
-    tally, errors = _count(done, loop.final_games)
-    config["warning"] = repeats.warning(tally.games, tally.distinct) or config.get("warning")
+    ledger = _ledger(loop.judge, config, "", done)
+    found, errors = ledger.checked()[""], loop.final_games - ledger.totals[""].games
+    tally = found.tally
+    warning = agreement.warning([found]) or repeats.warning(tally.games, tally.distinct)
+    config["warning"] = warning or config.get("warning")
     report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
     standing = Standing.of(config)
     if standing.best is None:
@@ -541,7 +569,11 @@ def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> 
 
 def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
     """Create the evaluation items for a match of ``games`` games."""
-    return loop.judge.match(name, part, (candidate, opponent), range(games), derived_seed(loop.seed, part, bits=53))
+    return loop.judge.match(name, part, (candidate, opponent), range(games), _seed(loop, part))
+
+
+def _seed(loop: Loop, part: str) -> int:
+    return derived_seed(loop.seed, part, bits=53)
 
 
 def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
@@ -556,9 +588,3 @@ def _elo_interval(loop: Loop, tally: Tally) -> dict[str, float]:
     """Return the Elo difference with its 95 % confidence interval."""
     found = elo(tally, loop.game.players)
     return {"value": round(found.value, 1), "low": round(found.low, 1), "high": round(found.high, 1)}
-
-
-def _count(done: Mapping[str, FinishedItem], games: int) -> tuple[Tally, int]:
-    """Return the candidate's tally in a match of ``games``, and the number of games that did not finish."""
-    tally = sum((each.tally or Tally() for each in done.values()), Tally())
-    return tally, games - tally.games if done else 0

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.games.repeats import distinct_of
+from ringraft.state.times import wall_ms_of
 from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
 
@@ -37,6 +38,9 @@ class FinishedItem:
     config: Any = None
     window: Mapping[str, int] | None = None
     """For a training: the size of its window."""
+    node: str = ""
+    """The lower-case id of the worker that had the item last."""
+    finished_wall_ms: int = 0
 
     @property
     def tally(self) -> Tally | None:
@@ -62,7 +66,9 @@ class FinishedItem:
     def of(cls, item: Mapping[str, Any]) -> FinishedItem:
         """Convert an item in the API's format."""
         result, error, artifacts, config = map(item.get, ("result", "error", "artifacts", "config"))
-        return cls(item["state"], result, error, artifacts, config, (item.get("game_dataset") or {}).get("window"))
+        window, history = (item.get("game_dataset") or {}).get("window"), item.get("history")
+        node, at = history[-1]["node_id"].lower() if history else "", item.get("finished_at")
+        return cls(item["state"], result, error, artifacts, config, window, node, wall_ms_of(at))
 
 
 @dataclass(frozen=True, slots=True)

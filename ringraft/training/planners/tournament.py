@@ -1,7 +1,7 @@
 """The tournament planner: round robin or Swiss, for two to eight players per match. Each match is an item.
 
 A failed match is replayed in the next step, and never counts as a draw. If it keeps failing, the tournament reports
-that and ends without it.
+that and ends without it. A match of a worker that is set aside when the step ends is replayed too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAYERS, SIMULATIONS_M
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.judging import Standing
 from ringraft.training.planners.pairing import (
     AGENTS_MAX,
     Match,
@@ -203,10 +204,11 @@ def _results(
         number: Played(schedule[number], tuple(share / tournament.shares for share in shares))
         for number, shares in config.get("played", ())
     }
-    failed = []
+    failed, set_aside = [], Standing.of(config).set_aside
     for number in config.get("open", ()):
-        points = _points(done.get(f"{name}.m{number}.{config.get('tries', 0)}"), tournament.players)
-        if points is None:
+        ended = done.get(f"{name}.m{number}.{config.get('tries', 0)}")
+        points = _points(ended, tournament.players)
+        if ended is None or points is None or ended.finished_wall_ms >= set_aside.get(ended.node, math.inf):
             failed.append(schedule[number])
         else:
             played[number] = Played(schedule[number], points)

@@ -23,12 +23,15 @@ def interval_view(found: Interval | None) -> ratings.Interval | None:
     return None if found is None else {"value": found.value, "low": found.low, "high": found.high}
 
 
-def view(found: Verdict, generations: Mapping[str, int], best: str | None) -> ratings.Verdict:
-    """``generations`` has the number of each model's agent, and ``best`` is the agent of the best model."""
+def view(found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int = 0) -> ratings.Verdict:
+    """``generations`` has the number of each model's agent, and ``best`` is the agent of the best model.
+
+    ``in_gate`` of the newer models are still being judged.
+    """
     return {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
-        "detail": " ".join(_sentences(found, generations, best)),
+        "detail": " ".join(_sentences(found, generations, best, in_gate)),
         "generation": generations.get(found.model or ""),
         "gain": interval_view(found.gain),
         "first_generation": generations.get(found.first or ""),
@@ -38,12 +41,16 @@ def view(found: Verdict, generations: Mapping[str, int], best: str | None) -> ra
     }
 
 
-def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None) -> list[str]:
+def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int) -> list[str]:
     if found.model is None:
         return ["A rating needs a finished match." if generations else "No training has finished."]
     name = f"Generation {generations[found.model]}"
-    newer = f"The last {found.newer} models" if found.newer > 1 else "The newest model"
-    kept = [f"{newer} did not replace {'it' if found.model == best else 'the best one'}."] if found.newer else []
+    rejected = max(0, found.newer - in_gate)
+    newer = (
+        f"The last {rejected} models" if rejected > 1 else "The last judged model" if in_gate else "The newest model"
+    )
+    kept = [f"{newer} did not replace {'it' if found.model == best else 'the best one'}."] if rejected else []
+    kept += ["A newer model is being judged."] if in_gate else []
     if found.state is State.UNCONFIRMED:
         return [
             f"The gain of {name.lower()} is not yet confirmed: no rating games compare it with an older model.",

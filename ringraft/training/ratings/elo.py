@@ -49,23 +49,31 @@ class Ratings:
     def __init__(
         self,
         rows: Iterable[Rating] = (),
-        variance: Callable[[str, str], float | None] = lambda one, other: None,
+        are_linked: Callable[[str, str], bool] = lambda one, other: False,
+        variance: Callable[[str, str], float] = lambda one, other: math.inf,
         first_seen: Mapping[str, int] | None = None,
     ) -> None:
-        """``variance`` returns that of two agents' difference, or None unless rating games link them."""
+        """``variance`` returns that of the difference of two agents that rating games link."""
         self.rows = sorted(rows, key=lambda row: (-row.elo, row.model))
         self.first_seen = first_seen or {}
         """The wall-clock time of each agent's first rated result, oldest first."""
         self._by_agent = {row.model: row for row in self.rows}
-        self._variance = variance
+        self._are_linked, self._variance = are_linked, variance
 
     def of(self, agent: str) -> Rating | None:
         return self._by_agent.get(agent)
 
+    def are_linked(self, agent: str, other: str) -> bool:
+        """Whether rating games link two agents."""
+        return agent in self._by_agent and other in self._by_agent and self._are_linked(agent, other)
+
     def difference(self, agent: str, other: str) -> Interval | None:
-        """Return how much stronger ``agent`` is than ``other``, or None unless rating games link them."""
-        one, two = self.of(agent), self.of(other)
-        if one is None or two is None or (variance := self._variance(agent, other)) is None:
+        """Return how much stronger ``agent`` is than ``other``, or None unless rating games link them.
+
+        Each new ``other`` can take tens of milliseconds, so do not call this on the event loop.
+        """
+        if not self.are_linked(agent, other):
             return None
-        gap, error = one.elo - two.elo, Z_95 * math.sqrt(variance)
+        gap = self._by_agent[agent].elo - self._by_agent[other].elo
+        error = Z_95 * math.sqrt(self._variance(agent, other))
         return Interval(*(round(gap + side * error, SHOWN_DIGITS) for side in (0, -1, 1)))

@@ -22,13 +22,13 @@ from numpy.typing import NDArray
 
 from ringraft.training.ratings.elimination import Floats, Indexes
 from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Rating, Ratings
-from ringraft.training.ratings.likelihood import Contests, Solution, solve, sum_by
+from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by
 from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SCALE, Z_95
 
 UNKNOWNS_MAX: Final = 2000
-"""The most agents in one batch, whose covariance takes 32 MB. Later ones are fitted with the earlier ones fixed."""
+"""The most agents in one batch, whose matrices take 32 MB. Later ones are fitted with the earlier ones fixed."""
 ELO_PER_UNIT: Final = ELO_SCALE / math.log(10)
 GROUND: Final = 0
 """The group of the anchors. It has the lowest number, so a merged group keeps it."""
@@ -39,7 +39,7 @@ class Fitted(NamedTuple):
 
     elo: Floats
     variance: Floats
-    covariance: Floats | None
+    covariance: Covariance | None
     """In natural units, and only of rating games."""
     roots: Indexes
 
@@ -73,17 +73,18 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     rows = [
         Rating(
             pool.config, agent, round(elo, SHOWN_DIGITS), round(error, SHOWN_DIGITS),
-            sum(pool.counts[agent]), pool.counts[agent][0], pool.counts[agent][1], pool.counts[agent][2],
-            agent in anchors, provisional, anchored,
+            sum(pool.counts(agent)), *pool.counts(agent), agent in anchors, provisional, anchored,
         )
         for agent, elo, error, provisional, anchored in zip(agents, *columns, strict=True)
     ]  # fmt: skip
 
-    def variance(one: str, other: str) -> float | None:
-        first, second = scale.place[one], scale.place[other]
-        return scale.variance_between(first, second) if linked[first] == linked[second] else None
+    def are_linked(one: str, other: str) -> bool:
+        return bool(linked[scale.place[one]] == linked[scale.place[other]])
 
-    return Ratings(rows, variance, first_seen)
+    def variance(one: str, other: str) -> float:
+        return scale.variance_between(scale.place[one], scale.place[other])
+
+    return Ratings(rows, are_linked, variance, first_seen)
 
 
 class _Table(NamedTuple):
@@ -129,15 +130,15 @@ class _Scale:
         self.variance: Floats = np.zeros(len(agents))
         """Relative to the anchors, or to the mean of a group that has none."""
         self._measured = self.variance.copy()
-        self._joint: dict[int, tuple[Floats, int]] = {}
+        self._covariances: list[Covariance] = []
+        self._joint: Indexes = np.full((len(agents), 2), -1)
         """For each agent, the covariance of its first fit of rating games, and its index there."""
 
     def variance_between(self, first: int, second: int) -> float:
-        (covariance, row), (other, column) = (self._joint.get(at, (None, 0)) for at in (first, second))
-        if covariance is None or covariance is not other:
+        (batch, row), (other, column) = self._joint[first].tolist(), self._joint[second].tolist()
+        if batch < 0 or batch != other:
             return float(self._measured[first] + self._measured[second]) if first != second else 0.0
-        variance = float(covariance[row, row] + covariance[column, column] - 2 * covariance[row, column])
-        return max(0.0, variance * ELO_PER_UNIT**2)
+        return self._covariances[int(batch)].of_difference(row, column) * ELO_PER_UNIT**2
 
     def fit(self, contests: _Table, *, is_measured: bool) -> None:
         for batch in self._batches(contests):
@@ -175,9 +176,9 @@ class _Scale:
         moved = np.flatnonzero(np.isin(self.group, groups))
         unknown = np.searchsorted(groups, self.group[moved])
         if found.covariance is not None:
-            for at, index in zip(moved.tolist(), unknown.tolist(), strict=True):
-                if at not in self._joint:
-                    self._joint[at] = found.covariance, index
+            is_first = self._joint[moved, 0] < 0
+            self._joint[moved[is_first], 0], self._joint[moved[is_first], 1] = len(self._covariances), unknown[is_first]
+            self._covariances.append(found.covariance)
         self.elo[moved] += found.elo[unknown]
         self.variance[moved] += found.variance[unknown]
         self.group[moved] = groups[found.roots][unknown]
@@ -186,11 +187,13 @@ class _Scale:
 def _fitted(contests: Contests, groups: Indexes, known: Floats, is_measured: bool) -> Fitted:
     """Fit one batch. ``known`` is the variance that each seat's agent has from earlier batches."""
     roots = _roots(contests.seats, len(groups))
-    found = solve(contests, roots == np.arange(len(groups)))
+    fixed = roots == np.arange(len(groups))
+    found = solve(contests, fixed)
     variance = _variances(found.covariance, roots, groups[roots] == GROUND) * ELO_PER_UNIT**2
     if known.any():
         variance += _inherited(found, contests.seats, known, groups[contests.seats] == GROUND)
-    return Fitted(found.strengths * ELO_PER_UNIT, variance, found.covariance if is_measured else None, roots)
+    covariance = Covariance(contests, found, fixed) if is_measured else None
+    return Fitted(found.strengths * ELO_PER_UNIT, variance, covariance, roots)
 
 
 def _roots(seats: Indexes, size: int) -> Indexes:

@@ -29,6 +29,8 @@ INFORMATION_MIN: Final = 1e-13
 """Relative to the largest contest. It keeps the matrix invertible when an agent has played only far-off opponents."""
 ONE_SIDED_WEIGHT: Final = 1e-4
 """The first guess hardly uses a contest in which a seat has no points, because that only bounds the difference."""
+COLUMNS_KEPT: Final = 24
+"""Of each covariance. A verdict needs two, and a comparison of experiments one for each."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,38 @@ class Solution:
     """The Fisher information. Without draws its inverse is the covariance."""
     information: Floats
     """Each contest's Fisher information, as a matrix over its seats."""
+
+
+class Covariance:
+    """The covariance of a solution, in memory that grows with the contests and not with the square of the unknowns.
+
+    It keeps the diagonal and the sparse information, from which it computes a column when that is needed.
+    """
+
+    def __init__(self, contests: Contests, found: Solution, fixed: NDArray[np.bool_]) -> None:
+        self._seats, self._dispersion = contests.seats.astype(np.int32), contests.dispersion.copy()
+        self._information, self._fixed = found.information, fixed
+        self._diagonal = found.covariance.diagonal().copy()
+        self._columns: dict[int, Floats] = {}
+
+    def of_difference(self, one: int, other: int) -> float:
+        """Return the variance of a difference. Many calls are quick if they have the same ``other``."""
+        columns = self._columns
+        if one == other or self._fixed[one] or self._fixed[other]:
+            return 0.0 if one == other else float(self._diagonal[one] + self._diagonal[other])
+        if other not in columns:
+            # Several threads read this, so it is replaced and never changed.
+            columns = self._columns = dict([*columns.items(), (other, self._column(other))][-COLUMNS_KEPT:])
+        return max(0.0, float(self._diagonal[one] + self._diagonal[other] - 2 * columns[other][one]))
+
+    def _column(self, index: int) -> Floats:
+        size, seats = len(self._fixed), self._seats.astype(np.intp)
+        factored = Factored(_fill(np.empty((size, size)), seats, self._information), self._fixed)
+        column = factored.solve((np.arange(size) == index).astype(np.float64))
+        if (self._dispersion < 1).any():
+            scattered = np.einsum("cij,cj->ci", self._information, column[seats]) * self._dispersion[:, None]
+            column = factored.solve(sum_by(seats, scattered, size))
+        return column
 
 
 def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:

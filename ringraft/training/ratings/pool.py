@@ -1,16 +1,37 @@
 """Sums the results of one game into contests, which are all that the likelihood depends on.
 
-The sums do not depend on the order of the results, so a voter adds new results to those that it has already read.
+The sums do not depend on the order of the results, so a voter adds new results to those that it has already read. It
+keeps them for as long as it runs, so they are in flat arrays: Python's objects would take five times the memory.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from array import array
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
+
+TALLY_CELLS, CONTEST_CELLS = 5, 3
+"""The numbers that are kept of a match: the fields of its tally, and the points and dispersion that follow."""
+AGENTS_MAX: Final = 1 << 28
+"""The factor by which two agents' numbers are packed into one."""
+
+
+class Summed(NamedTuple):
+    """Rated results that differ only in their time and in their counts, whose sum is the same in each."""
+
+    config: str
+    agents: tuple[str, ...]
+    is_gate: bool
+    first_wall_ms: int
+    results: int
+    counts: tuple[int, int, int] | None
+    """Of all of them together."""
+    points: tuple[float, ...] | None
+    """Of each, like ``distinct``."""
+    distinct: int | None
 
 
 class Contest(NamedTuple):
@@ -30,69 +51,110 @@ class Pool:
 
     def __init__(self, results: Iterable[GameResult] = ()) -> None:
         self.config = ""
-        self.counts: dict[str, list[int]] = defaultdict(lambda: [0, 0, 0])
+        self._numbers: dict[str, int] = {}
+        self._names: list[str] = []
+        self._counts = array("q")
         """Each agent's wins, draws and losses."""
-        self._arrivals: dict[str, tuple[int, bool]] = {}
-        self._matches: dict[tuple[str, str, bool], Tally] = defaultdict(Tally)
-        self._contests: dict[tuple[str, str, bool], Contest] = {}
-        """The contest of each match, unless it has got games since."""
+        self._arrivals = array("q")
+        """Twice the time of each agent's first result, plus 1 if it had the first seat there."""
+        self._matches: dict[int, int] = {}
+        """By the agents' numbers and the purpose: the row of each match in the next two arrays."""
+        self._tallies = array("d")
+        self._contests = array("d")
         self._places: dict[tuple[str, ...], list[float]] = {}
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
-        for result in results:
-            if not result.is_rated:
-                continue
-            assert self.config in ("", result.config), f"{result.key} is a result of another game"
-            self.config = result.config
-            for seat, agent in enumerate(result.agents):
-                arrival = result.at_wall_ms, seat == 0
-                self._arrivals[agent] = min(self._arrivals.get(agent, arrival), arrival)
-            if counts := result.pair or result.counts:
-                self._add_match(result, counts)
+        self.add_sums(
+            Summed(one.config, one.agents, one.is_gate, one.at_wall_ms, 1, one.counts, one.points, one.distinct)
+            for one in results
+            if one.is_rated
+        )
+
+    def add_sums(self, sums: Iterable[Summed]) -> None:
+        changed: set[int] = set()
+        for one in sums:
+            assert self.config in ("", one.config), f"a result of {one.config} is not one of {self.config}"
+            self.config = one.config
+            seats = [self._enter(agent, 2 * one.first_wall_ms + (not seat)) for seat, agent in enumerate(one.agents)]
+            if one.counts is not None:
+                changed.add(self._add_match(one, seats, one.counts))
+            elif one.points is not None and len(one.points) == 2:
+                first, second = one.points
+                counts = one.results * (first > second), one.results * (first == second), one.results * (first < second)
+                changed.add(self._add_match(one, seats, counts))
             else:
-                self._add_ranking(dict(zip(result.agents, result.points or (), strict=True)))
+                self._add_ranking(dict(zip(seats, one.points or (), strict=True)), one.results)
+        for row in changed:
+            wins, draws, losses, pairs, equal_pairs = self._tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
+            tally = Tally(int(wins), int(draws), int(losses), int(pairs), equal_pairs)
+            self._contests[CONTEST_CELLS * row : CONTEST_CELLS * (row + 1)] = array("d", self._contest(tally))
 
-    def _add_match(self, result: GameResult, counts: tuple[int, int, int]) -> None:
-        (first, second), tally = result.agents, Tally.of(*counts, result.distinct)
+    def _enter(self, agent: str, arrival: int) -> int:
+        """Return the agent's number."""
+        number = self._numbers.setdefault(agent, len(self._names))
+        if number == len(self._names):
+            self._names.append(agent)
+            self._counts.extend((0, 0, 0))
+            self._arrivals.append(arrival)
+        self._arrivals[number] = min(self._arrivals[number], arrival)
+        return number
+
+    def _add_match(self, one: Summed, seats: list[int], counts: tuple[int, int, int]) -> int:
+        """Return the match's row."""
+        first, second = seats
         for outcome, count in enumerate(counts):
-            self.counts[first][outcome] += count
-            self.counts[second][2 - outcome] += count
-        if result.players == 2 and second < first:
-            first, second, tally = second, first, tally.reversed()
-        self._matches[first, second, result.is_gate] += tally
-        self._contests.pop((first, second, result.is_gate), None)
+            self._counts[3 * first + outcome] += count
+            self._counts[3 * second + 2 - outcome] += count
+        if self.config[-2] == "2" and one.agents[1] < one.agents[0]:
+            first, second, counts = second, first, counts[::-1]
+        row = self._matches.setdefault(2 * (first * AGENTS_MAX + second) + one.is_gate, len(self._matches))
+        if TALLY_CELLS * row == len(self._tallies):
+            self._tallies.extend([0] * TALLY_CELLS)
+            self._contests.extend([0] * CONTEST_CELLS)
+        each = Tally.of(sum(counts) // one.results, 0, 0, one.distinct)
+        for cell, value in enumerate((*counts, one.results * each.pairs, one.results * each.equal_pairs)):
+            self._tallies[TALLY_CELLS * row + cell] += value
+        return row
 
-    def _add_ranking(self, points: dict[str, float]) -> None:
+    def _add_ranking(self, by_number: dict[int, float], times: int) -> None:
         """Split a ranking as the Plackett-Luce model does: into a contest for each place, among those still left.
 
         Agents that tie share the point. A tie for the last place is skipped: many games name only their winner.
         """
-        best = max(points.values())
-        is_shared = list(points.values()).count(best) > 1
-        for agent, each in points.items():
-            self.counts[agent][2 if each < best else int(is_shared)] += 1
+        best = max(by_number.values())
+        is_shared = list(by_number.values()).count(best) > 1
+        for number, each in by_number.items():
+            self._counts[3 * number + (2 if each < best else is_shared)] += times
+        points = {self._names[number]: each for number, each in by_number.items()}
         places = sorted(set(points.values()), reverse=True)
         for place in places[:-1] or places:
             left = tuple(sorted(agent for agent, each in points.items() if each <= place))
             winners = [seat for seat, agent in enumerate(left) if points[agent] == place]
             won = self._places.setdefault(left, [0.0] * len(left))
             for seat in winners:
-                won[seat] += 1 / len(winners)
+                won[seat] += times / len(winners)
+
+    def counts(self, agent: str) -> tuple[int, int, int]:
+        """Return an agent's wins, draws and losses."""
+        at = 3 * self._numbers[agent]
+        return self._counts[at], self._counts[at + 1], self._counts[at + 2]
 
     def first_seen(self) -> dict[str, int]:
         """Return the time of each agent's first result, oldest first. A candidate is newer than its opponent."""
-        return {agent: at for (at, _), agent in sorted((at, agent) for agent, at in self._arrivals.items())}
+        return {agent: arrival // 2 for arrival, agent in sorted(zip(self._arrivals, self._names, strict=True))}
 
     def contests(self) -> Iterator[Contest]:
-        for match, tally in self._matches.items():
-            if (contest := self._contests.get(match)) is None:
-                contest = self._contests[match] = self._contest(*match, tally)
-            yield contest
+        names, cells = self._names, iter(self._contests)
+        for key, won, lost, dispersion in zip(self._matches, cells, cells, cells, strict=True):
+            first, second = divmod(key // 2, AGENTS_MAX)
+            copies = int(self.config[-2]) - 1
+            yield Contest((names[first], names[second]), (won, lost), bool(key % 2), copies, dispersion)
         for agents, points in self._places.items():
             yield Contest(agents, tuple(points))
 
-    def _contest(self, first: str, second: str, gate: bool, tally: Tally) -> Contest:
+    def _contest(self, tally: Tally) -> tuple[float, float, float]:
+        """Return the points of both sides, and the dispersion."""
         players = int(self.config[-2])
         games = tally.games * tally.weight
         score = tally.score_among(players)
@@ -100,4 +162,4 @@ class Pool:
         mean = (games * score + 1) / (games + 2)
         square = (tally.weight * (tally.wins + tally.draws / players**2) + 1) / (games + 2)
         dispersion = (square - mean**2) / (mean * (1 - mean)) if tally.draws else 1.0
-        return Contest((first, second), (games * score, games * (1 - score)), gate, players - 1, dispersion)
+        return games * score, games * (1 - score), dispersion

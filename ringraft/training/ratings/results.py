@@ -10,7 +10,7 @@ import hashlib
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeGuard
 
 from ringraft.games.repeats import distinct_of
@@ -55,6 +55,8 @@ class GameResult:
     points: tuple[float, ...] | None = None
     distinct: int | None = None
     """How many of the counted games were different, if some were repeats."""
+    node: str | None = None
+    """The worker that played. None for games played elsewhere, or whose item was gone before release 0.4."""
 
     @property
     def players(self) -> int:
@@ -71,9 +73,10 @@ class GameResult:
         return self.source == "evaluation" and is_gate(self.work_id)
 
     @property
-    def precedence(self) -> tuple[int, bool, bytes]:
-        """Of two results with one key, the lower counts. A voter of release 0.2 has them without ``distinct``."""
-        return self.at_wall_ms, self.distinct is None, self.body()
+    def precedence(self) -> tuple[int, bool, bytes, bool, str]:
+        """Of two results with one key, the lower counts. Release 0.2 drops ``distinct``, and 0.3 drops ``node``."""
+        body = replace(self, node=None).body()
+        return self.at_wall_ms, self.distinct is None, body, self.node is None, self.node or ""
 
     @property
     def pair(self) -> tuple[int, int, int] | None:
@@ -85,10 +88,14 @@ class GameResult:
 
     @property
     def bucket(self) -> int:
-        return hashlib.sha256(self.key.encode()).digest()[0]
+        return self.bucket_of(self.key)
+
+    @staticmethod
+    def bucket_of(key: str) -> int:
+        return hashlib.sha256(key.encode()).digest()[0]
 
     def body(self) -> bytes:
-        """Return the canonical encoding, which is stored, sent and hashed."""
+        """Return the canonical encoding, which is sent and hashed."""
         reported: dict[str, Any] = {
             "key": self.key,
             "config": self.config,
@@ -103,6 +110,8 @@ class GameResult:
             reported["points"] = list(self.points)
         if self.distinct is not None:
             reported["distinct"] = self.distinct
+        if self.node is not None:
+            reported["node"] = self.node
         return json.dumps(reported, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
@@ -138,7 +147,8 @@ class GameResult:
             if points is None or len(agents) != players or reported.get("counts") is not None:
                 return None
         distinct = distinct_of(reported, sum(counts) - 1) if counts else None
-        return cls(key, config, work_id, source, at_wall_ms, agents, counts, points, distinct)
+        node = given if _is_text(given := reported.get("node"), KEY_CHARS_MAX) else None
+        return cls(key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node)
 
 
 def identity(name: str, simulations: int | None) -> str:

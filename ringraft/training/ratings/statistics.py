@@ -58,6 +58,14 @@ class Tally:
         counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
         return Tally(*counts, self.pairs + other.pairs, self.equal_pairs + other.equal_pairs)
 
+    def __sub__(self, part: Tally) -> Tally:
+        counts, pairs = (
+            (self.wins - part.wins, self.draws - part.draws, self.losses - part.losses),
+            self.pairs - part.pairs,
+        )
+        # Rounding must leave no equal pairs where none were compared.
+        return Tally(*counts, pairs, min(max(round(self.equal_pairs - part.equal_pairs, 9), 0.0), pairs))
+
     @property
     def games(self) -> int:
         return self.wins + self.draws + self.losses
@@ -86,10 +94,6 @@ class Tally:
     def weight(self) -> float:
         """The evidence of one game: 1 if no game is a repeat."""
         return self.distinct / self.games if self.games else 1.0
-
-    def reversed(self) -> Tally:
-        """Return the tally from the other side."""
-        return Tally(self.losses, self.draws, self.wins, self.pairs, self.equal_pairs)
 
 
 def _expected_distinct(games: int, chance: float) -> float:

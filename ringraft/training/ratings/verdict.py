@@ -65,7 +65,7 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
         return Verdict(State.PLATEAU if newer >= window else State.TOO_EARLY, rated[0], newer=newer)
     # A new best model has no rating games yet. Until it has, one of its recent predecessors stands in.
     for model in reversed(rated[max(1, at - window) : at + 1]):
-        older = [one for one in rated[: rated.index(model)] if ratings.difference(model, one) is not None]
+        older = [one for one in rated[: rated.index(model)] if ratings.are_linked(model, one)]
         if older:
             break
     else:

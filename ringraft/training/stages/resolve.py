@@ -13,6 +13,7 @@ from typing import Any, Final
 from ringraft.client import ApiError
 from ringraft.games.description import Description, players_of
 from ringraft.games.manifest import TOTALS
+from ringraft.state.times import wall_ms_of
 from ringraft.state.training.loops import loop_id_of
 from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
@@ -33,7 +34,7 @@ Item = Mapping[str, Any]
 
 
 async def plan(cluster: Cluster, item: Item) -> Resolved:
-    """Fetch the inputs of a planner's item: its finished dependencies, and the game's models and gate."""
+    """Fetch the inputs of a planner's item: its finished dependencies, the game's models and gate, and its workers."""
     config = item.get("config") or {}
     game = catalog.of_plan(config)
     described = await _described(cluster, game, config)
@@ -51,6 +52,9 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
     known["has_dataset"] = models.get("has_dataset", False)
     if source := models.get("games_from"):
         known["peer"] = (await _get(cluster, f"/models/{source}")).get("model")
+    if variant and (workers := await _get(cluster, f"/elo/workers?config={variant}")):
+        known["set_aside"] = {one["node_id"].lower(): wall_ms_of(one["since"]) for one in workers["set_aside"]}
+        known["workers"] = workers["available"]
     if config.get("planner") == "loop":
         query = f"id={loop_id_of(item['work_id'])}&consistency=linearizable"
         known["changes"] = (await _get(cluster, f"/loop/status?{query}")).get("changes", {})

@@ -9,8 +9,8 @@ from ringraft.training import catalog
 from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, identity
 
 
-def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
-    """Return the result that a finished item reports, or None. The item's content is untrusted."""
+def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | None = None) -> GameResult | None:
+    """Return the result that an item reports, which ``node_id`` finished, or None. The item's content is untrusted."""
     work_type, config, reported = item.get("work_type"), item.get("config"), item.get("result")
     if item.get("state") != "COMPLETED" or work_type not in WORK_TYPES or not isinstance(config, Mapping):
         return None
@@ -24,7 +24,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
     key = game.variant(config)
     if not key or not isinstance(reported, Mapping):
         return None
-    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key}
+    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key, "node": node_id}
     simulations = config.get("simulations", game.defaults.get("match", {}).get("simulations"))
     if simulations is not None and not (type(simulations) is int and 0 <= simulations < 10**6):
         return None

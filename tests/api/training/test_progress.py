@@ -6,6 +6,7 @@ import pytest
 
 from ringraft.problems.training import of_ratings
 from ringraft.training.history import lines
+from ringraft.training.history.lines import Verdicts
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 
@@ -127,7 +128,7 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
     verdict = (await ok(api.get("/training/progress?config=hex5_2p")))["verdict"]
 
     async def problems():
-        return await of_ratings(api.node.replica.machine.tables, api.node.archive, api.node.results)
+        return await of_ratings(api.node.replica.machine.tables, Verdicts(api.node.archive, api.node.results))
 
     assert await problems() == [], "nothing trains it"
     await ok(api.post("/campaigns", {"work_type": "selfplay", "config": HEX}))

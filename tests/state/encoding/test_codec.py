@@ -187,6 +187,7 @@ EVERY_OP_SINCE_8 = (
     ops.RestoreGame("nim", 1, "dev"),
     ops.Fork("nim_2p:b", "nim_2p:a", 40, "nim_2p:a"),
     ops.SetGamesFrom("nim_2p:b", "nim_2p", "loop-1"),
+    ops.MarkOutlier("w3", 5, "it lost every game"),
     ops.ExcludeGames("nim_2p", Selection("w7", "g1", bytes(32), (41, 45), 2, 5, 1, 9), "ada", "why", "games.gz"),
     ops.IncludeGames("nim_2p", Selection("w7"), "ada"),
     ops.ImportGames("nim_2p", "", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", bytes(32), 41, None),)),
@@ -403,6 +404,7 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
 
 
 LOG_SINCE_8 = (
+    ops.MarkOutlier("w3", 5, "it lost every game"),
     ops.PromoteModel("numbered_2p", bytes(32)),
     ops.ImportGames("nim_2p", "x", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", b"", 0, None),)),
     ops.ExcludeGames("nim_2p:x", Selection(generations=(0, 1))),

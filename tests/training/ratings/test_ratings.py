@@ -72,6 +72,17 @@ def test_the_fit_and_its_covariance_agree_with_an_independent_one(firth, toleran
     assert gap.high - gap.value == pytest.approx(error, rel=0.01) and error < found.of("g11").error
 
 
+def test_intervals_of_differences_hold_the_truth_with_draws():
+    truth, rng = {"random": 400} | {f"g{number}": 450 + 20 * number for number in range(6)}, random.Random(5)
+    names = list(truth)
+    pairs = [(names[at], names[at - back]) for at in range(7) for back in (1, 2) if back <= at]
+    runs = (rate([played(rng, truth, *pair, 60, drawn=0.6) for pair in pairs]) for _ in range(200))
+    gaps = [one.difference("g5", "g2") for one in runs]
+    deviation = math.sqrt(np.mean([(one.value - 60) ** 2 for one in gaps]))
+    assert np.mean([one.high - one.value for one in gaps]) == pytest.approx(1.96 * deviation, rel=0.12)
+    assert sum(one.low <= 60 <= one.high for one in gaps) >= 0.9 * len(gaps)
+
+
 def test_twenty_even_generations_gain_nothing():
     found = rate(chain(20, 20, 20))
     assert found.difference("g19", "g0").value == 0

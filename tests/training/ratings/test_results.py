@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import random
 import sqlite3
@@ -18,7 +19,10 @@ from hypothesis import strategies as st
 from ringraft.api.server.game_catalog import with_players
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
-from ringraft.training.history.results import SCHEMA, Results, ResultTable, add, digest_of
+from ringraft.training.history import result_table
+from ringraft.training.history.result_table import ResultTable, digest_of
+from ringraft.training.history.results import Results
+from ringraft.training.ratings.fit import rate
 from ringraft.training.ratings.results import GameResult, identity, model_of
 from ringraft.training.stages.results import result_of
 from tests.breadth import examples
@@ -88,11 +92,13 @@ def test_neither_order_nor_repeats_nor_restarts_matter(
     assert at_once == in_parts
     expected: dict[str, GameResult] = {}
     for item, row in zip(known, rows, strict=True):
-        found = result_of(item, row.finished_wall_ms)
+        found = result_of(item, row.finished_wall_ms, row.node_id)
         if found is not None:
             other = expected.get(found.key, found)
             expected[found.key] = min(found, other, key=lambda one: (one.at_wall_ms, one.body()))
     assert {one.key: one for one in at_once[1]} == expected
+    for config, board in at_once[2].items():
+        assert board == rate(one for one in expected.values() if one.config == config).rows
 
 
 async def test_result_table_is_rebuilt_from_the_archive(tmp_path: Path) -> None:
@@ -160,8 +166,8 @@ def test_agent_identity_is_the_model_and_its_simulations() -> None:
     assert model_of("mcts-64") == (None, None)
 
 
-async def test_results_of_release_0_2_are_rated_anew(tmp_path: Path) -> None:
-    """One result has left the archive, and was not rated. The other lacks what its item says about distinct games."""
+async def test_results_of_earlier_releases_are_kept_and_completed_from_their_items(tmp_path: Path) -> None:
+    """One result has left the archive, and was not rated. The other lacks its node and its distinct games."""
     item = {
         "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [{"node_id": "w1"}],
         "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 30, "draws": 0, "losses": 10, "distinct": 4},
@@ -173,12 +179,49 @@ async def test_results_of_release_0_2_are_rated_anew(tmp_path: Path) -> None:
     await archive.store([sealed(item)], [], 1)
     await archive.close()
     with closing(sqlite3.connect(tmp_path / "state.db")) as old, old:
-        old.executescript(SCHEMA)
-        add(old, [gone, replace(result_of(item, sealed(item).finished_wall_ms), distinct=None)])
-        old.execute("UPDATE result SET is_rated = 0 WHERE players = 3")
-        old.execute("UPDATE result_config SET rated = 0 WHERE config = 'maedn3_3p'")
+        old.executescript("CREATE TABLE result (key TEXT PRIMARY KEY, is_rated INTEGER, body BLOB)")
+        for one in (gone, replace(result_of(item, sealed(item).finished_wall_ms), distinct=None)):
+            old.execute("INSERT INTO result VALUES (?, ?, ?)", (one.key, one.players == 2, one.body()))
         old.execute("INSERT INTO meta VALUES ('results_version', 2)")
-    _, history, boards = await store_and_read(tmp_path / "state.db", [])
-    assert [one.distinct for one in history] == [4, None]
+    _, history, boards = await store_and_read(tmp_path / "state.db", [[]])
+    assert [(one.distinct, one.node) for one in history] == [(4, "w1"), (None, None)]
     assert (boards["hex5_2p"][0].games, boards["hex5_2p"][0].error > 300) == (40, True)
     assert (boards["maedn3_3p"][0].elo, boards["maedn3_3p"][0].is_provisional) == (pytest.approx(520.41), True)
+
+
+def test_the_digest_is_that_of_release_0_3_and_a_second_one_shows_missing_nodes() -> None:
+    whole = GameResult("e@1", "hex5_2p", "E", "evaluation", 1, ("a", "random"), (15, 0, 5), node="w1")
+    sent = b'{"agents":["a","random"],"at_wall_ms":1,"config":"hex5_2p","counts":[15,0,5],"key":"e@1",'
+    sent += b'"source":"evaluation","work_id":"E"}'
+    old = result_table.Bucket(1, hashlib.sha256(sent).hexdigest())
+    with closing(sqlite3.connect(":memory:")) as connection:
+        result_table.create(connection)
+        result_table.add(connection, [GameResult.of_body(sent)])
+        copied = result_table.buckets(connection)[whole.bucket]
+        assert result_table.add(connection, [whole, GameResult.of_body(sent)]) == 1
+        complete = result_table.buckets(connection)[whole.bucket]
+        assert result_table.after(connection, 1, 10) == [(whole, 2)]
+    assert (copied.count, copied.digest) == (complete.count, complete.digest) == (old.count, old.digest)
+    assert complete.may_add_to(copied) and not old.may_add_to(complete) and not complete.may_add_to(complete)
+
+
+async def test_the_ratings_leave_out_a_worker_from_a_time_on_and_take_it_back(tmp_path: Path) -> None:
+    played = [
+        GameResult(
+            f"e{at}@{at}", "hex5_2p", f"e{at}", "evaluation", at, ("a", "random"), (wins, 0, 20 - wins), node=node
+        )
+        for at, (node, wins) in enumerate([("w1", 14), ("W'7", 15), ("W'7", 0), (None, 13), ("W'7", 1)])
+    ]
+    archive = Archive(tmp_path / "state.db", render_body=json.loads, derived=(ResultTable(json.loads),))
+    await archive.open()
+    set_aside: dict[str, int] = {}
+    results = Results(archive, set_aside=lambda: dict(set_aside))
+    await results.add(played)
+    assert await results.leaderboard("hex5_2p") == rate(played).rows
+    set_aside["w'7"] = 2
+    assert await results.leaderboard("hex5_2p") == rate([*played[:2], played[3]]).rows
+    assert (await results.played_by("w'7", 2), await results.played_by("w'7", 0)) == ((2, 40), (3, 60))
+    set_aside.clear()
+    assert await results.leaderboard("hex5_2p") == rate(played).rows
+    results.close()
+    await archive.close()

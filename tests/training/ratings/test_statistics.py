@@ -31,7 +31,7 @@ def test_wilson_of_textbook_values() -> None:
 
 @given(tallies)
 def test_interval_contains_its_value_and_is_symmetric_between_sides(tally: Tally) -> None:
-    found, mirrored = wilson(tally), wilson(tally.reversed())
+    found, mirrored = wilson(tally), wilson(Tally(tally.losses, tally.draws, tally.wins))
     assert 0 <= found.low <= found.value <= found.high <= 1
     assert math.isclose(found.low, 1 - mirrored.high, abs_tol=1e-9)
     bars = elo(tally)

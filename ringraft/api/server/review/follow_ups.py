@@ -109,7 +109,7 @@ def _why_refused(tables: Tables, item: Item, op: Complete, new: NewItem, is_kept
     key = parent.class_key if parent.work_type == "tournament" else key_of(parent)
     if not new.class_key or key_of(new) != key or not _may_add(tables, item, op, new, config):
         return f"is an item of the type {new.work_type}, which the worker of {item.spec.work_id} may not add"
-    if new.target_node is not None or new.excluded_nodes or new.gang_size:
+    if new.target_node is not None or new.excluded_nodes or new.avoided_nodes or new.gang_size:
         return "chooses the workers of a game's item"
     if type(games := config.get("num_games")) is int and games > GAMES_MAX:
         return f"has {games} games, and the limit is {GAMES_MAX}"

@@ -79,10 +79,10 @@ def follow_ups_of(tables: ClusterTables, name: str, since_wall_ms: int) -> list[
 def trust(tables: ClusterTables, op: ops.TrustNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
     known = tables.distrusts.get(name)
-    node_id = known.node_id if known else original_id(tables, name)
+    node_id = known.node_id if known else original_id(tables, name) or tables.outlier_id(name)
     if node_id is None:
         return Rejected("not_found", f"no node {op.node_id} is known or distrusted; GET /peers lists the known nodes")
-    records: dict[RecordId, Any] = {}
+    records: dict[RecordId, Any] = {**tables.after_trust(node_id, at)}
     events: list[PendingEvent] = []
     if known is not None:
         records["distrust", name] = None

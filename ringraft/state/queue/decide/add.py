@@ -13,6 +13,7 @@ from typing import Any
 
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import (
+    AVOIDED_NODES_MAX,
     COMPLETED,
     GANG_SIZE_MAX,
     PENDING,
@@ -25,12 +26,15 @@ from ringraft.state.model import (
 )
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.item import cancelled, item_event_data, place, unblocked_state
+from ringraft.state.queue.decide.retries import avoiding
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import SEQS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.queue.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
 from ringraft.state.queue.tables import QueueTables
 
 FAILURE_POLICIES = ("cancel", "run", "wait")
+AVOIDED_SHAPES_MAX = 16
+"""The most different ``avoided_nodes`` in one command. Further ones have no effect."""
 
 Fault = tuple[str, str, str]
 """(code, JSON pointer into the request, message)."""
@@ -272,6 +276,9 @@ class NewItems:
         at, limits = self._at, self._tables.limits
         changed: dict[str, Item] = {}
         shape = why = None
+        # Avoided workers make new shapes, which ``_check_room`` has not counted.
+        avoided: frozenset[object] = frozenset()
+        room = min(AVOIDED_SHAPES_MAX, limits.shapes_max - len(self._tables.indexes.shapes) - len(fresh))
         # Without errors, every requested item has an answer, so an item's number is also that of its answer.
         for item, number in fresh:
             spec = item.spec
@@ -286,6 +293,8 @@ class NewItems:
                 else:
                     item = place(item, state, at)
                 changed[spec.id] = item
+            if spec.new.avoided_nodes and len(avoided := avoided | {(spec.shape, spec.new.avoided_nodes)}) <= room:
+                item = changed[spec.id] = avoiding(self._tables, item, at)
             if spec.shape is not shape:
                 shape, why = spec.shape, unsatisfiable_because(self._tables, spec.shape)
             answer = self.answers[number]
@@ -359,6 +368,9 @@ def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
     if len(new.excluded_nodes) > limits.excluded_nodes_max:
         message = f"{len(new.excluded_nodes)} nodes; at most {limits.excluded_nodes_max} (excluded_nodes_max)"
         faults.append(("invalid_field", f"{pointer}/excluded_nodes", message))
+    if len(new.avoided_nodes) > AVOIDED_NODES_MAX:
+        message = f"{len(new.avoided_nodes)} nodes; at most {AVOIDED_NODES_MAX}"
+        faults.append(("invalid_field", f"{pointer}/avoided_nodes", message))
     if not 0 <= new.gang_size <= GANG_SIZE_MAX or (new.gang_size and new.gang_timeout_ms < 1):
         message = f"size {new.gang_size} must be from 1 to {GANG_SIZE_MAX}, and timeout_s more than 0"
         faults.append(("invalid_field", f"{pointer}/gang", message))

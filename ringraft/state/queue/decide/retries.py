@@ -61,12 +61,11 @@ def given_back(item: Item, is_broken: Callable[[str], bool]) -> Item:
 
 
 def avoiding(tables: QueueTables, item: Item, at: EntryContext) -> Item:
-    """Keep an item that will be retried from the workers that failed it, if enough others can run it."""
-    known = item.spec.retries
-    assert known is not None
+    """Keep an item from the workers that failed it and from its ``avoided_nodes``, if enough others can run it."""
+    known = item.spec.retries or Retries()
     # Avoided workers make new shapes, which must leave room for those of new items.
     if not item.is_final and 2 * len(tables.indexes.shapes) < tables.limits.shapes_max:
-        nodes = tuple(sorted({node_id for node_id, _, _ in known.failures}))
+        nodes = tuple(sorted({node_id for node_id, _, _ in known.failures}.union(item.spec.new.avoided_nodes)))
         timed = replace(known, avoided=nodes, since_log_ms=at.log_ms, check_log_ms=at.log_ms + CHECK_MS, idle_checks=0)
         if _has_workers(tables, kept := with_retries(item, timed)):
             return kept

@@ -24,6 +24,7 @@ from ringraft.state.training.campaigns import CAMPAIGN_FIXES_SINCE, class_of, fa
 from ringraft.state.training.datasets import DATASETS_SINCE, Totals, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE
+from ringraft.state.training.outliers import OUTLIERS_SINCE
 from ringraft.state.training.records import (
     CANCELLED,
     DONE,
@@ -47,6 +48,9 @@ WINDOW_MAX = 256
 
 PACES_MAX = 16
 """The most classes whose speed is recorded per node. The least recently measured class is dropped."""
+
+WORKERS_MAX = 128
+"""The most workers whose games a sequential test keeps apart. Those of the one that played longest ago then stay in."""
 
 ERROR_CHARS_MAX = 200
 """Length of the error excerpt stored with a campaign. The item has the full text."""
@@ -308,7 +312,7 @@ class _Counts:
             if campaign.order.games is not None and self._tables.version >= GAMES_SINCE:
                 tally = replace(tally, error=_missing_model_warning(self._tables, item))
             if campaign.order.sprt is not None:
-                tally = _with_games(tally, item)
+                tally = _with_games(self._tables, tally, item)
             self._pace(item, units)
         elif item.state is WorkState.FAILED:
             error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= CAMPAIGN_FIXES_SINCE else ""
@@ -410,7 +414,12 @@ def _games_of(tables: TrainingTables, item: Item) -> tuple[int, list[bytes]]:
     return _count_in(result, "games"), [] if file is None else [file]
 
 
-def _with_games(tally: TallyRecord, item: Item) -> TallyRecord:
+def _with_games(tables: TrainingTables, tally: TallyRecord, item: Item) -> TallyRecord:
     result = _result_of(item)
     wins, draws, losses = (_count_in(result, name) for name in ("wins", "draws", "losses"))
+    if tables.version >= OUTLIERS_SINCE and item.grant is not None and item.end is not None:
+        name = item.grant.node_id.lower()
+        before = next((one[2:] for one in tally.by_worker if one[0] == name), (0, 0, 0))
+        own = name, item.end.wall_ms, before[0] + wins, before[1] + draws, before[2] + losses
+        tally = replace(tally, by_worker=(*(one for one in tally.by_worker if one[0] != name), own)[-WORKERS_MAX:])
     return replace(tally, wins=tally.wins + wins, draws=tally.draws + draws, losses=tally.losses + losses)

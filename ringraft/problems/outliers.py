@@ -1,0 +1,36 @@
+"""The problems of workers whose match results differ from the other workers'."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from ringraft.base.topics import page_of
+from ringraft.problems.problem import ERROR, Notice, Problem
+from ringraft.state.tables import Tables
+from ringraft.state.training.outliers import set_aside
+from ringraft.state.view import rfc3339
+from ringraft.training.history.workers import Suspect
+
+
+def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem]:
+    """``suspects`` are those of the leader's last search."""
+    for name, one in tables.outliers.items():
+        if one.since_wall_ms is not None and name not in tables.distrusts:
+            cause = (
+                f"{one.node_id} is an outlier: {one.cause}; it gets no more matches, and its results since "
+                f"{rfc3339(one.since_wall_ms)} do not count, but its self-play games are still trained on"
+            )
+            fix = f"run ringraft node distrust {one.node_id}, or ringraft node trust {one.node_id} if it is sound"
+            notice = Notice(
+                "training", f"Worker {one.node_id} is an outlier", (f"worker_outlier:{name}:{one.wall_ms}",)
+            )
+            page = page_of("machines", node=one.node_id)
+            yield Problem("worker_outlier", one.node_id, ERROR, cause, fix, page, one.wall_ms, notice)
+    aside = set_aside(tables)
+    for node_id, _, why, rival in suspects:
+        if rival is not None and node_id not in aside and rival not in aside:
+            first, second = sorted((node_id, rival))
+            cause = f"{first} and {second} disagree, and no third worker tells which is right: {why}"
+            fix = f"add a worker, or read their items' output and run ringraft node distrust {first} (or {second})"
+            notice = Notice("training", f"Workers {first} and {second} disagree")
+            yield Problem("workers_disagree", first, ERROR, cause, fix, page_of("machines", node=first), None, notice)

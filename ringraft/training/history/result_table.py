@@ -1,0 +1,284 @@
+"""A voter's table of game results, in the archive's database.
+
+Each row is derived from one finished item and keyed by it, so arrival order, duplicates and restarts do not change the
+table. A voter that was down while items were retired copies the missing rows from the other voters. That merge is a set
+union. Rows outlive their items, so the table can never be rebuilt from the archive.
+
+A month has millions of results but only thousands of pairings, so a row names its variant and its agents by number.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from ringraft.archive.row import ArchiveRow
+from ringraft.archive.store import backfill, parse_cursor
+from ringraft.responses.work import WorkItem
+from ringraft.training.ratings.pool import Summed
+from ringraft.training.ratings.results import WALL_MS_MAX, WORK_TYPES, GameResult
+from ringraft.training.stages.results import result_of
+
+SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS game_result (
+    id INTEGER PRIMARY KEY,
+    bucket INTEGER NOT NULL,
+    key TEXT NOT NULL,
+    variant INTEGER NOT NULL,
+    pairing INTEGER NOT NULL,
+    at_wall_ms INTEGER NOT NULL,
+    work_id TEXT,  -- NULL if the key has it
+    node TEXT,
+    wins INTEGER,
+    draws INTEGER,
+    losses INTEGER,
+    distinct_games INTEGER,
+    points TEXT,
+    UNIQUE (bucket, key)
+);
+CREATE INDEX IF NOT EXISTS game_result_by_end ON game_result (at_wall_ms);
+CREATE INDEX IF NOT EXISTS game_result_by_variant ON game_result (variant, at_wall_ms);
+CREATE TABLE IF NOT EXISTS game_pairing (
+    id INTEGER PRIMARY KEY,
+    config TEXT NOT NULL,
+    agents TEXT NOT NULL,
+    source TEXT NOT NULL,
+    is_gate INTEGER NOT NULL,
+    is_rated INTEGER NOT NULL,
+    UNIQUE (config, agents, source, is_gate)
+);
+CREATE TABLE IF NOT EXISTS game_variant (
+    id INTEGER PRIMARY KEY, config TEXT NOT NULL UNIQUE, rated INTEGER NOT NULL, replaced INTEGER NOT NULL
+);
+CREATE TABLE IF NOT EXISTS game_bucket (
+    bucket INTEGER PRIMARY KEY, count INTEGER NOT NULL, digest TEXT NOT NULL, nodes_digest TEXT NOT NULL
+);
+"""
+FILLED: Final = "game_results_filled"
+"""The key in ``meta`` that says that the archived items have been read."""
+OLD_TABLES: Final = ("result", "result_bucket", "result_config")
+"""Those of releases up to 0.3."""
+DIGEST_MOD: Final = 1 << 256
+_JOINED: Final = "FROM game_result CROSS JOIN game_pairing ON game_pairing.id = pairing"
+_SELECT: Final = (
+    "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
+    f"game_result.id {_JOINED}"
+)
+_OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
+
+
+@dataclass(frozen=True, slots=True)
+class Bucket:
+    """The number of results in one hash bucket, and the sums of their hashes."""
+
+    count: int
+    digest: str
+    """Leaves out the nodes, so that it equals that of a voter of release 0.3."""
+    nodes_digest: str | None = None
+    """None from such a voter."""
+
+    def may_add_to(self, ours: Bucket | None) -> bool:
+        """Whether another voter's bucket can have something that ``ours`` lacks."""
+        return ours is None or self.digest != ours.digest or self.nodes_digest not in (None, ours.nodes_digest)
+
+
+class ResultTable:
+    """Maintains the result tables inside the archive's transactions (``archive.store.DerivedTables``)."""
+
+    def __init__(self, render_body: Callable[[bytes], WorkItem]) -> None:
+        self._render_body = render_body
+
+    def opened(self, connection: sqlite3.Connection) -> None:
+        create(connection)
+        _migrate(connection)
+        backfill(connection, self, FILLED, f"work_type IN {WORK_TYPES}")
+
+    def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
+        found = [
+            result_of(self._render_body(row.body), row.finished_wall_ms, row.node_id)
+            for row in rows
+            if row.state == "COMPLETED" and row.work_type in WORK_TYPES
+        ]
+        add(connection, [result for result in found if result is not None])
+
+
+def create(connection: sqlite3.Connection) -> None:
+    """Create the tables, outside of a transaction."""
+    connection.executescript(SCHEMA)
+
+
+def _migrate(connection: sqlite3.Connection) -> None:
+    """Take over an earlier release's results. Those whose items are still archived then get their nodes from them."""
+    if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'result'").fetchone() is None:
+        return
+    with connection:
+        connection.execute("BEGIN IMMEDIATE")
+        old = (GameResult.of_body(bytes(body)) for (body,) in connection.execute("SELECT body FROM result"))
+        add(connection, filter(None, old))
+        for table in OLD_TABLES:
+            connection.execute(f"DROP TABLE IF EXISTS {table}")
+        connection.execute("DELETE FROM meta WHERE name IN ('results_version', ?)", (FILLED,))
+
+
+def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
+    """Insert results and return the number of new ones. Of two with one key, the lower ``precedence`` wins."""
+    new = 0
+    for result in results:
+        known = find(connection, result.key)
+        if known is not None and (known == result or known.precedence <= result.precedence):
+            continue
+        if known is not None:
+            _note(connection, known.config, 0, 1)
+        variant, pairing = _note(connection, result.config, int(result.is_rated), 0), _pairing(connection, result)
+        work_id = None if result.work_id == result.key.partition("@")[0] else result.work_id
+        points = None if result.points is None else json.dumps(result.points, separators=(",", ":"))
+        connection.execute(
+            "INSERT OR REPLACE INTO game_result VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            (result.bucket, result.key, variant, pairing, result.at_wall_ms, work_id, result.node,
+             *(result.counts or (None, None, None)), result.distinct, points),
+        )  # fmt: skip
+        _count(connection, result, known)
+        new += 1
+    return new
+
+
+def _note(connection: sqlite3.Connection, config: str, rated: int, replaced: int) -> int:
+    """Increase the counters that invalidate the cached ratings of a variant, and return its number."""
+    connection.execute(
+        "INSERT INTO game_variant VALUES (NULL, ?, ?, ?) ON CONFLICT (config) DO UPDATE SET "
+        "rated = rated + excluded.rated, replaced = replaced + excluded.replaced",
+        (config, rated, replaced),
+    )
+    return int(connection.execute("SELECT id FROM game_variant WHERE config = ?", (config,)).fetchone()[0])
+
+
+def _pairing(connection: sqlite3.Connection, result: GameResult) -> int:
+    names = result.config, " ".join(result.agents), result.source, result.is_gate
+    sql = "SELECT id FROM game_pairing WHERE config = ? AND agents = ? AND source = ? AND is_gate = ?"
+    if (found := connection.execute(sql, names).fetchone()) is not None:
+        return int(found[0])
+    sql = "INSERT INTO game_pairing VALUES (NULL, ?, ?, ?, ?, ?)"
+    return connection.execute(sql, (*names, result.is_rated)).lastrowid or 0
+
+
+def _count(connection: sqlite3.Connection, result: GameResult, replaced: GameResult | None) -> None:
+    """Update the digests of a hash bucket of results. They are sums, so they do not depend on insertion order."""
+    sql = "SELECT count, digest, nodes_digest FROM game_bucket WHERE bucket = ?"
+    count, *digests = connection.execute(sql, (result.bucket,)).fetchone() or (0, "0", "0")
+    changes = zip(digests, _hashes(result), (0, 0) if replaced is None else _hashes(replaced), strict=True)
+    sums = (f"{(int(digest, 16) + new - old) % DIGEST_MOD:064x}" for digest, new, old in changes)
+    connection.execute(
+        "INSERT OR REPLACE INTO game_bucket VALUES (?, ?, ?, ?)", (result.bucket, count + (replaced is None), *sums)
+    )
+
+
+def _hashes(result: GameResult) -> list[int]:
+    texts = replace(result, node=None).body(), f"{result.key} {result.node or ''}".encode()
+    return [int.from_bytes(hashlib.sha256(text).digest(), "big") for text in texts]
+
+
+def buckets(connection: sqlite3.Connection) -> dict[int, Bucket]:
+    return {number: Bucket(*rest) for number, *rest in connection.execute("SELECT * FROM game_bucket")}
+
+
+def digest_of(found: Mapping[int, Bucket]) -> str:
+    """Return one hash of all results. It is equal on nodes that hold the same results."""
+    text = "".join(f"{number}:{each.digest}\n" for number, each in sorted(found.items()) if each.count)
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -> list[tuple[GameResult, int]]:
+    found = []
+    for row in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
+        key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, rowid = row
+        counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
+        work_id = work_id or key.partition("@")[0]
+        result = GameResult(key, config, work_id, source, at_ms, tuple(agents.split()), counts, points, distinct, node)
+        found.append((result, rowid))
+    return found
+
+
+def find(connection: sqlite3.Connection, key: str) -> GameResult | None:
+    found = _read(connection, "WHERE bucket = ? AND key = ?", (GameResult.bucket_of(key), key))
+    return found[0][0] if found else None
+
+
+def after(connection: sqlite3.Connection, rowid: int, limit: int) -> list[tuple[GameResult, int]]:
+    """The results that arrived after ``rowid``, in that order, each with its own rowid."""
+    return _read(connection, "WHERE game_result.id > ? ORDER BY game_result.id LIMIT ?", (rowid, limit))
+
+
+def page(connection: sqlite3.Connection, bucket: int, key: str, limit: int) -> list[GameResult]:
+    """A hash bucket's results after ``key``, in key order."""
+    found = _read(connection, "WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?", (bucket, key, limit))
+    return [result for result, _ in found]
+
+
+def newest(connection: sqlite3.Connection, config: str | None, cursor: str | None, limit: int) -> list[GameResult]:
+    """Results, the newest first. Raises BadCursor."""
+    at_ms, key = (WALL_MS_MAX + 1, "") if cursor is None else parse_cursor(cursor)
+    where = "at_wall_ms <= ? AND (at_wall_ms < ? OR key < ?)" + ("" if config is None else f" AND {_OF_VARIANT}")
+    values = (at_ms, at_ms, key, *(() if config is None else (config,)), limit)
+    found = _read(connection, f"WHERE {where} ORDER BY at_wall_ms DESC, key DESC LIMIT ?", values)
+    return [result for result, _ in found]
+
+
+def configs(connection: sqlite3.Connection) -> list[str]:
+    """The variants that have rated results."""
+    # A rated result may have been replaced by an earlier, unrated result with the same key.
+    sql = (
+        "SELECT config FROM game_variant AS own WHERE rated > 0 AND EXISTS "
+        f"(SELECT 1 {_JOINED} WHERE variant = own.id AND is_rated) ORDER BY config"
+    )
+    return [config for (config,) in connection.execute(sql)]
+
+
+def version(connection: sqlite3.Connection, config: str) -> tuple[int, int]:
+    """Return the counts of rated and of replaced results, which together identify the results of ``config``."""
+    found = connection.execute("SELECT rated, replaced FROM game_variant WHERE config = ?", (config,)).fetchone()
+    return (found[0], found[1]) if found else (0, 0)
+
+
+def last_row(connection: sqlite3.Connection) -> int:
+    return int(connection.execute("SELECT MAX(id) FROM game_result").fetchone()[0] or 0)
+
+
+def summed(connection: sqlite3.Connection, config: str, rows: range, set_aside: Mapping[str, int]) -> list[Summed]:
+    """Add up the rated results of a variant among these rowids, without those that are set aside."""
+    # The plus makes SQLite use the range of rowids.
+    sums = (
+        "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
+        "SUM(losses) AS lost, distinct_games, points FROM game_result "
+        f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} "
+        "GROUP BY pairing, wins + draws + losses, distinct_games, points"
+    )
+    sql = (
+        "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points "
+        f"FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing WHERE is_rated"
+    )
+    found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall()
+    return [
+        Summed(config, tuple(agents.split()), bool(is_gate), first_ms, results,
+               None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct)
+        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points in found
+    ]  # fmt: skip
+
+
+def _since(set_aside: Mapping[str, int]) -> str:
+    """An expression for the time from which a row's node is set aside. SQLite may allow only 999 parameters."""
+    cases = (f"WHEN CAST(X'{node.encode().hex()}' AS TEXT) THEN {since_ms:d}" for node, since_ms in set_aside.items())
+    return f"CASE lower(node) {' '.join(cases)} ELSE {WALL_MS_MAX + 1} END" if set_aside else str(WALL_MS_MAX + 1)
+
+
+def played_by(connection: sqlite3.Connection, node_id: str, since_wall_ms: int, rows: range) -> tuple[int, int]:
+    """The rated results of one worker since a time among these rowids, and their games."""
+    sql = (
+        f"SELECT COUNT(*), TOTAL(IFNULL(wins + draws + losses, 1)) {_JOINED} WHERE game_result.id >= ? "
+        "AND game_result.id < ? AND node = ? COLLATE NOCASE AND +at_wall_ms >= ? AND is_rated"
+    )
+    results, games = connection.execute(sql, (rows.start, rows.stop, node_id, since_wall_ms)).fetchone()
+    return results, int(games)

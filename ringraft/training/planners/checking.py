@@ -1,0 +1,115 @@
+"""Keeps the games of a gate by worker, and says which more it needs before it may decide.
+
+The games of a worker that is set aside or doubted (``ratings.agreement``) do not count, and as many are played on other
+workers. If two workers disagree, or one alone reports a rout, another worker plays an item too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import astuple
+from typing import Any, Final, NamedTuple
+
+from ringraft.state.model import AVOIDED_NODES_MAX
+from ringraft.training.planners.judging import Judge, Standing
+from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.agreement import Checked, Share, checked
+from ringraft.training.ratings.results import model_of
+from ringraft.training.ratings.statistics import Tally, between_two
+
+FIELD: Final = "by_worker"
+"""The field of a plan's config that carries a ``Ledger`` to the next step."""
+SHARES_MAX: Final = 300
+"""The most pairs of opponent and worker, so that the config stays small. Further ones' games count unchecked."""
+EXTRA_FACTOR: Final = 3
+"""A gate adds at most this many times its own games."""
+CHECKS_MAX: Final = 2
+"""One for a worker that played alone, and one more if the second worker disagrees."""
+ROUT_GAMES, ROUT_SHARE = 20, 0.15
+"""A rout has at least this many games, of which one side scores at most this share."""
+UNEVEN_GAMES_MIN: Final = 10
+"""Smaller items are compared only if they give each seat as often. Otherwise their scores differ by the seats."""
+
+
+class Extra(NamedTuple):
+    """More games against some opponents, preferably not on the ``avoided`` workers."""
+
+    opponents: Sequence[str]
+    games: int
+    avoided: Sequence[str]
+
+
+class Ledger:
+    """The games of one candidate against its opponents."""
+
+    def __init__(self, judge: Judge, config: Mapping[str, Any], totals: Mapping[str, Tally]) -> None:
+        """``totals`` has the games of earlier steps for each opponent, in a fixed order."""
+        known, opponents = config.get(FIELD, {}), list(totals)
+        self._judge, self._standing = judge, Standing.of(config)
+        self.totals = dict(totals)
+        """All games, including those that do not count."""
+        self.extra_games: int = known.get("extra", 0)
+        self._checks: int = known.get("checks", 0)
+        self._shares: dict[str, dict[str, Share]] = {opponent: {} for opponent in opponents}
+        for index, node, last_ms, *tally in known.get("shares", ()):
+            self._shares[opponents[index]][node] = Share(Tally(*tally), last_ms)
+
+    def add(self, opponent: str, item: FinishedItem) -> None:
+        if (tally := item.tally) is None:
+            return
+        self.totals[opponent] += tally
+        shares = self._shares[opponent]
+        if item.node in shares or (item.node and sum(map(len, self._shares.values())) < SHARES_MAX):
+            before = shares.get(item.node, Share(Tally(), 0))
+            shares[item.node] = Share(before.tally + tally, max(before.last_wall_ms, item.finished_wall_ms))
+
+    def stored(self) -> dict[str, Any]:
+        """The part of the next step's config. The planner carries the ``totals`` itself."""
+        shares = [
+            [index, node, one.last_wall_ms, *astuple(one.tally)[: 5 if one.tally.pairs else 3]]
+            for index, of_opponent in enumerate(self._shares.values())
+            for node, one in of_opponent.items()
+        ]
+        return {FIELD: {"shares": shares, "extra": self.extra_games, "checks": self._checks}} if shares else {}
+
+    def checked(self) -> dict[str, Checked]:
+        """By opponent."""
+        size = self._judge.games_per_item
+        compare = not self._judge.gate.is_open and (size >= UNEVEN_GAMES_MIN or not size % self._judge.game.players)
+        return {
+            opponent: checked(total, self._shares[opponent], self._standing.set_aside, compare=compare)
+            for opponent, total in self.totals.items()
+        }
+
+    def avoided(self, found: Iterable[Checked]) -> list[str]:
+        """The workers that should get no more of these games. A cluster with older voters cannot avoid any."""
+        names = sorted({name for one in found for name in one.set_aside})
+        return names[:AVOIDED_NODES_MAX] if self._standing.workers is not None else []
+
+    def take_extra(self, found: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> Extra | None:
+        """Return the games that must be played now, at most ``games_max``, and count them as asked for."""
+        gate = self._judge.gate
+        lost = {opponent: sum(one.games for one in each.set_aside.values()) for opponent, each in found.items()}
+        games = min(min(max(lost.values()), EXTRA_FACTOR * gate.games) - self.extra_games, games_max)
+        opponents, avoided = [opponent for opponent in lost if lost[opponent]], self.avoided(found.values())
+        if games <= 0:
+            unsure = {
+                opponent: one.workers
+                for opponent, one in found.items()
+                if one.is_disputed or self._is_lone_rout(opponent, one)
+                if len(one.workers) < (self._standing.workers or 0)
+            }
+            if not (unsure and is_ending and self._checks < CHECKS_MAX):
+                return None
+            self._checks += 1
+            games, opponents = min(self._judge.games_per_item, games_max), list(unsure)
+            avoided = sorted({*avoided, *(name for names in unsure.values() for name in names)})[:AVOIDED_NODES_MAX]
+        self.extra_games += games
+        return Extra(opponents, games, avoided)
+
+    def _is_lone_rout(self, opponent: str, found: Checked) -> bool:
+        """A candidate is expected to rout an agent such as ``random``, but not another model."""
+        if len(found.workers) != 1 or found.tally.distinct < ROUT_GAMES or self._judge.gate.is_open:
+            return False
+        score = between_two(found.tally.score_among(self._judge.game.players), self._judge.game.players)
+        return score <= ROUT_SHARE or (score >= 1 - ROUT_SHARE and model_of(opponent)[0] is not None)
