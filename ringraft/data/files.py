@@ -59,6 +59,8 @@ class Files:
         self.held: Counter[str] = Counter()
         """The files that a worker's attempts need, with the number of claims on each."""
         self._elsewhere: set[str] | None = None
+        self.has_store = False
+        """Whether the cluster is known to have an object store."""
         self.only_here: frozenset[str] | None = frozenset()
         """The files that the leader finds on no voter and in no object store. None while that is unknown."""
 

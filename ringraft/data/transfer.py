@@ -280,7 +280,9 @@ class Transfers:
 
     def _distrust(self, peer: Peer, sha256: str) -> None:
         log.warning("a peer sent corrupt data action=bad_source url=%s sha256=%s", peer.url, sha256)
-        self._bad[peer.url] = self._clock.monotonic_s() + DISTRUST_S
+        now_s = self._clock.monotonic_s()
+        self._bad = {url: until_s for url, until_s in self._bad.items() if until_s > now_s}
+        self._bad[peer.url] = now_s + DISTRUST_S
 
     def _is_bad(self, peer: Peer) -> bool:
         return self._bad.get(peer.url, 0.0) > self._clock.monotonic_s()

@@ -130,7 +130,8 @@ async def needed_from(tables: Tables, key: str) -> int:
     firsts, after_seq = [], -1
     while page := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
         for item in (one for one in page if one.spec.new.span is not None and one.state is not COMPLETED):
-            if datasets.key_of(item.spec.new) == key and (window := _window_of(tables, item)) is not None:
+            source = datasets.source_of(tables, datasets.key_of(item.spec.new))
+            if source == key and (window := _window_of(tables, item)) is not None:
                 firsts.append(window.first)
         after_seq = page[-1].spec.seq
         await asyncio.sleep(0)

@@ -31,33 +31,35 @@ KEY, TIME, SIZE = range(3)
 NEVER_MS: Final = 1 << 62
 
 
-async def digest_of(pages: Iterable[GamesPageRecord]) -> list[bytes]:
-    """The rows of the pages' files, in pieces."""
-    pieces, rows = [], array("Q")
+async def digest_of(pages: Iterable[GamesPageRecord]) -> array[int]:
+    """The rows of the pages' files, one after another."""
+    rows, yielded = array("Q"), 0
     for page in pages:
         for wall_ms, _, _, files, *_ in rows_of(page):
             for time_ms, (sha256, size_bytes) in enumerate(files, max(0, wall_ms)):
                 rows.extend((fingerprint(sha256), time_ms, size_bytes))
-        if len(rows) >= 3 * FILES_AT_ONCE:
-            pieces.append(rows.tobytes())
-            del rows[:]
+        if len(rows) - yielded >= 3 * FILES_AT_ONCE:
+            yielded = len(rows)
             await asyncio.sleep(0)
-    return [*pieces, rows.tobytes()]
+    return rows
 
 
-def write_digest(path: Path, pieces: Sequence[bytes]) -> None:
+def write_digest(path: Path, rows: array[int]) -> None:
     """Call it in a thread. Raises OSError."""
     path.parent.mkdir(exist_ok=True, mode=0o700)
-    path.write_bytes(_newest_of_each(pieces).tobytes())
+    path.write_bytes(_newest_of_each(rows).tobytes())
 
 
-def _newest_of_each(pieces: Sequence[bytes]) -> NDArray[Any]:
-    """One row for each file, sorted by fingerprint."""
+def _newest_of_each(digest: array[int]) -> NDArray[Any]:
+    """One row for each file, sorted by fingerprint. It uses the memory of ``digest``."""
     import numpy as np
 
-    rows = np.concatenate([np.frombuffer(one, np.uint64) for one in pieces]).reshape(-1, 3)
-    rows = rows[np.argsort(rows[:, TIME], kind="stable")[::-1]]
-    return rows[np.unique(rows[:, KEY], return_index=True)[1]]
+    rows = np.asarray(digest).reshape(-1, 3)
+    order = np.lexsort((rows[:, TIME], rows[:, KEY]))
+    order = np.delete(order, np.flatnonzero(np.diff(rows[order, KEY]) == 0))
+    for column in rows.T:
+        column[: len(order)] = column[order]
+    return rows[: len(order)]
 
 
 def _read(path: Path) -> NDArray[Any]:
@@ -121,7 +123,8 @@ class GameAges:
     ) -> Games:
         """``kept`` are the referenced files, which do not count towards the ``limit`` of bytes."""
         async with self._lock:
-            listed, keys, left = await digest_of(pages), array("Q"), iter(kept if limit else ())
+            listed = await asyncio.to_thread(_newest_of_each, await digest_of(pages))
+            keys, left = array("Q"), iter(kept if limit else ())
             while some := list(islice(left, FILES_AT_ONCE)):
                 keys.extend(map(fingerprint, map(bytes.fromhex, some)))
                 await asyncio.sleep(0)
@@ -132,10 +135,9 @@ class GameAges:
                 return await asyncio.to_thread(self._games, listed, volumes, {}, limit, keys)
 
     def _games(
-        self, pieces: Sequence[bytes], volumes: Sequence[VolumeRecord], digests: Mapping[bytes, Path],
+        self, listed: NDArray[Any], volumes: Sequence[VolumeRecord], digests: Mapping[bytes, Path],
         limit: int | None, kept: Sequence[int],
     ) -> Games:  # fmt: skip
-        listed = _newest_of_each(pieces)
         cutoff_ms = 0 if limit is None else _cutoff_ms(listed, volumes, digests, limit, kept) if limit else NEVER_MS
         known = [one for one in volumes if one.sha256 in digests]
         whole = [one for one in known if one.oldest_wall_ms >= cutoff_ms]
@@ -162,20 +164,20 @@ def _cutoff_ms(
     import numpy as np
 
     kept_keys, listed_keys = np.sort(np.asarray(kept, np.uint64)), np.ascontiguousarray(listed[:, KEY])
-    counted = listed[~among(kept_keys, listed_keys)]
+    is_counted = ~among(kept_keys, listed_keys)
 
     def rows(volume: VolumeRecord) -> NDArray[Any]:
         found = _read(digests[volume.sha256])
         return found.compress(~(among(kept_keys, found[:, KEY]) | among(listed_keys, found[:, KEY])), axis=0)
 
-    def size(found: NDArray[Any], since_ms: int) -> int:
-        return int(found[:, SIZE].sum(where=found[:, TIME] >= since_ms))
+    def size(found: NDArray[Any], since_ms: int, where: Any = True) -> int:
+        return int(found[:, SIZE].sum(where=(found[:, TIME] >= since_ms) & where))
 
     known = sorted((one for one in volumes if one.sha256 in digests), key=lambda one: -one.newest_wall_ms)
     whole_size = cache(lambda place: size(rows(known[place]), 0))
 
     def fits(since_ms: int) -> bool:
-        used = size(counted, since_ms)
+        used = size(listed, since_ms, is_counted)
         for place, one in enumerate(known):
             if used > limit or one.newest_wall_ms < since_ms:
                 break

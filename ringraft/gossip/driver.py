@@ -135,6 +135,7 @@ class Gossiper:
             )
         for node_id in [node_id for node_id in self._book.nodes() if node_id not in members and node_id not in voters]:
             self._book.forget(node_id)
+            self._not_before_s.pop(node_id, None)
         self._reachable = {
             node_id: addresses[0]
             for node_id, member in members.items()

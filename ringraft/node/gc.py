@@ -8,8 +8,8 @@ election timeout. Cycles come from small, short-lived objects: requests, connect
 - The old generation is collected every few seconds while it is small. When it is large it consists mostly of new items,
   and is frozen with ``gc.freeze`` in constant time.
 - Everything, frozen objects included, is collected every ``FULL_PERIOD_S`` if the estimated pause is at most
-  ``FULL_MS_MAX``. With a large state this never happens. Each connection that was open during a freeze then leaks about
-  20 KiB.
+  ``FULL_MS_MAX``, and once a day if it is at most ``DAILY_MS_MAX``, which covers an hour's items of 50 busy machines.
+  With a larger state this never happens. Each connection that was open during a freeze then leaks about 20 KiB.
 """
 
 from __future__ import annotations
@@ -32,6 +32,9 @@ OLD_MAX = 20_000
 """The most objects with which the old generation is still collected. That takes 8 ms, at 0.4 µs per object."""
 FULL_PERIOD_S = 600.0
 FULL_MS_MAX = 25.0
+DAILY_PERIOD_S = 86_400.0
+DAILY_MS_MAX = 100.0
+"""A third of the shortest election timeout."""
 FULL_US_PER_ITEM = 1.2
 FULL_MS_BASE = 15.0
 """Estimated duration of a full collection without any items."""
@@ -77,7 +80,8 @@ class GcPolicy:
 
     def _is_full_due(self) -> bool:
         takes_ms = FULL_MS_BASE + self._items() * FULL_US_PER_ITEM / 1000
-        return takes_ms <= FULL_MS_MAX and self._clock.monotonic_s() - self._full_s >= FULL_PERIOD_S
+        period_s = FULL_PERIOD_S if takes_ms <= FULL_MS_MAX else DAILY_PERIOD_S
+        return takes_ms <= DAILY_MS_MAX and self._clock.monotonic_s() - self._full_s >= period_s
 
     def _collect_all(self) -> None:
         self._full_s = began_s = self._clock.monotonic_s()

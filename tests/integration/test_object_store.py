@@ -391,6 +391,29 @@ def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_l
         assert after["games"][: len(before["games"])] == before["games"]
 
 
+def test_the_list_of_older_games_survives_the_loss_of_every_disk(tmp_path, endpoint):
+    flags = ("--set", "backup.every_s=1", "--set", "campaign.listed_files_max=100", "--set", "data.games_bytes_max=1")
+    with closing(Stored(tmp_path, endpoint, *flags, voters=1)) as cluster:
+        cluster.start()
+        file, path = {"sha256": cluster.put("game", noise(10)), "bytes": 10}, "/datasets/hex8_2p"
+        items = [{"games": 1, "files": [file], "work_id": f"g{n}", "node": f"w{n % 2}"} for n in range(500)]
+        cluster.post("n1", f"{path}/import", {"source": file["sha256"], "items": items}).ok()
+        eventually(lambda: "ringraft_dataset_volumes 1.0" in cluster.get("n1", "/metrics").raw.decode())
+        for _ in range(2):  # The first backup may have begun earlier.
+            last = cluster.store()["last_backup"]
+            eventually(lambda last=last: cluster.store()["last_backup"] != last)
+        cluster.close()
+        shutil.rmtree(tmp_path / "n1")
+        where = ("--node-id", "n1", "--data-dir", tmp_path / "n1", "--peers", cluster.peers)
+        cluster.cli("backup", "restore", cluster.url, *where)
+        cluster.nodes["n1"].start().wait_ready()
+        assert cluster.leader() and cluster.get("n1", f"{path}/items").ok()["items"][0]["work_id"] == "g0"
+        assert cluster.post("n1", f"{path}/exclude", {"node": "w1"}).ok()["changed"]["games"] == 250
+        assert "250 files" in cluster.cli("dataset", "export", "hex8_2p", "--to", tmp_path / "export")
+        eventually(lambda: len(list(tmp_path.glob("n1/volume-digests/*"))) == 1)
+        cluster.cli("data", "check")
+
+
 class Leader:
     """One voter in this process, whose files expire at once. Its upkeep runs only when a test says so."""
 

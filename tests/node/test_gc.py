@@ -92,6 +92,15 @@ async def test_a_full_collection_runs_only_while_the_state_is_small(collector: C
     assert await look(policy, collector) == []
 
 
+async def test_the_state_of_a_busy_training_is_collected_once_a_day(collector: Collector) -> None:
+    clock = ManualClock()
+    policy = GcPolicy(clock=clock, items=lambda: 50 * 8 * 60)
+    clock.advance_ms(23 * 3_600_000)
+    assert await look(policy, collector) == []
+    clock.advance_ms(3_600_000)
+    assert await look(policy, collector) == ["unfreeze", "collect", "freeze"]
+
+
 @pytest.fixture
 def no_collections() -> Iterator[None]:
     gc.collect()

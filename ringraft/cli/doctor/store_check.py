@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import secrets
-import time
 
+from ringraft.base.clock import wall_s
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.config import Settings, aws_variables
 from ringraft.data.objects.access import BadAccess, configured_access
@@ -26,7 +26,7 @@ async def store_findings(settings: Settings) -> list[Finding]:
             await bucket.folders()
         await try_everything(bucket, f"{PROBE_KEY}-{secrets.token_hex(4)}")
         async with bucket.within(TRIAL_S):
-            if await keeps_versions(bucket, time.time()):
+            if await keeps_versions(bucket, wall_s()):
                 return [warn("store", url, f"the bucket {KEEPS_VERSIONS}", VERSIONS_FIX)]
     except BadAccess as fault:
         return [warn("store", url, str(fault), "a voter with these settings and variables does not start")]

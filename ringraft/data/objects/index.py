@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import mmap
 import re
 import secrets
 import time
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 SHARDS: Final = 256
 LISTS_AT_ONCE: Final = 8
 SHARD: Final = re.compile(r"[0-9a-f]{2}\Z")
-RECENT_MAX: Final = 1024
+RECENT_MAX: Final = 512
 """A shard is listed again when this many files were stored since its listing. Each takes about 160 bytes."""
 RECENT_BYTES: Final = 160
 FOUND_AT_ONCE: Final = 256
@@ -39,6 +40,7 @@ _TIME_SHIFT, _SIZE_SHIFT = 3, 35
 _TIME_MAX: Final = (1 << _SIZE_SHIFT - _TIME_SHIFT) - 1
 _ROW_LIMIT: Final = 1 << 64
 """The entry of a file of 512 MiB or more does not fit a row, and stays in the dictionary."""
+_NO_ROWS: Final = memoryview(array("Q"))
 _KINDS: Final = {None: _IS_WHOLE, USED: _HAS_NOTE, CHECKPOINT: _IS_CHECKPOINT}
 
 Lifetimes = Callable[["NDArray[Any]"], "NDArray[Any]"]
@@ -70,7 +72,7 @@ class _Listing:
 
     def __init__(self) -> None:
         self.names = bytearray()
-        self.keys, self.sizes, self.times, self.kinds = (array("Q") for _ in range(4))
+        self.keys, self.sizes, self.times, self.kinds = array("Q"), array("Q"), array("I"), array("B")
 
     def add(self, name: bytes, suffix: str | None, size_bytes: int, stored_wall_s: float) -> None:
         self.names += name
@@ -87,29 +89,33 @@ class _Listing:
         keys, starts = np.unique(np.asarray(self.keys)[order], return_index=True)
         sizes = np.add.reduceat(np.asarray(self.sizes)[order], starts)
         kinds = np.bitwise_or.reduceat(np.asarray(self.kinds)[order], starts)
-        rest = np.maximum.reduceat(np.asarray(self.times)[order], starts) << _TIME_SHIFT | kinds
+        rest = np.maximum.reduceat(np.asarray(self.times)[order], starts).astype(np.uint64) << _TIME_SHIFT | kinds
         names = np.frombuffer(self.names, np.uint8).reshape(-1, NAME_BYTES)[order[starts]]
         is_whole, fits = kinds & _IS_WHOLE != 0, sizes < _ROW_LIMIT >> _SIZE_SHIFT
         shard = _Shard(names=path, count=int(is_whole.sum()), size_bytes=int(sizes[is_whole].sum()))
         for row in np.flatnonzero(is_whole & ~fits):
             shard.recent[names[row].tobytes()] = int(sizes[row]) << _SIZE_SHIFT | int(rest[row])
         fits &= is_whole
-        shard.keys, shard.rows = (
-            array("Q", keys[fits].tobytes()),
-            array("Q", (sizes << _SIZE_SHIFT | rest)[fits].tobytes()),
-        )
+        shard.keys, shard.rows = _mapped(keys[fits]), _mapped((sizes << _SIZE_SHIFT | rest)[fits])
         for folder in (path.parent.parent, path.parent):
             folder.mkdir(exist_ok=True, mode=0o700)
         path.write_bytes(names[fits].tobytes())
         return shard
 
 
+def _mapped(column: NDArray[Any]) -> memoryview:
+    """A copy outside the heap, where it would keep the temporary arrays of a listing from being returned."""
+    memory = mmap.mmap(-1, max(8, column.nbytes), mmap.MAP_PRIVATE)
+    memory.write(column.tobytes())
+    return memoryview(memory)[: column.nbytes].cast("Q") if len(column) else _NO_ROWS
+
+
 @dataclass(slots=True)
 class _Shard:
     """The files whose names begin with the same byte."""
 
-    keys: array[int] = field(default_factory=lambda: array("Q"))
-    rows: array[int] = field(default_factory=lambda: array("Q"))
+    keys: memoryview = field(default_factory=lambda: _NO_ROWS)
+    rows: memoryview = field(default_factory=lambda: _NO_ROWS)
     names: Path | None = None
     """The file that has the name of each row."""
     recent: dict[bytes, int] = field(default_factory=dict)
@@ -250,7 +256,7 @@ class Index:
         self.is_listed = self.is_listed or next(left, None) is None
 
     async def _list_shard(self, bucket: Bucket, number: int, turn: asyncio.Lock) -> None:
-        """``turn`` lets one shard at a time work, so that their steps do not add up in one turn of the event loop."""
+        """``turn`` lets one shard at a time work, so that neither their steps nor their temporary arrays add up."""
         found, shard = _Listing(), _Shard()
         async for page in bucket.pages(f"{self.folder}/files/{number:02x}"):
             async with turn:
@@ -260,7 +266,10 @@ class Index:
                 await asyncio.sleep(0)
         try:
             if found.keys:
-                shard = await asyncio.to_thread(found.shard, self._directory / f"{number:02x}-{secrets.token_hex(8)}")
+                async with turn:
+                    shard = await asyncio.to_thread(
+                        found.shard, self._directory / f"{number:02x}-{secrets.token_hex(8)}"
+                    )
         except OSError as error:
             raise StoreFault(
                 f"the list of its files cannot be written to {self._directory}: {error.strerror}"

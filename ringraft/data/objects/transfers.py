@@ -31,7 +31,6 @@ class StoreTransfers(Transfers):
         self._cluster = cluster
         self._node_id = node_id
         self._ask_every_s = ask_every_s
-        self._has_store = False
         self._ask_at_s = 0.0
         self._unfinished: dict[str, presigned.Sending] = {}
         self._uploads, self._downloads = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(AT_ONCE)
@@ -39,10 +38,10 @@ class StoreTransfers(Transfers):
         """Files whose upload broke off on a slow link. They go to a voter, which keeps what has arrived."""
 
     async def _uses_store(self) -> bool:
-        if not self._has_store and self._clock.monotonic_s() >= self._ask_at_s:
-            self._has_store = await presigned.has_store(self._cluster)
+        if not self.files.has_store and self._clock.monotonic_s() >= self._ask_at_s:
+            self.files.has_store = await presigned.has_store(self._cluster)
             self._ask_at_s = self._clock.monotonic_s() + self._ask_every_s
-        return self._has_store
+        return self.files.has_store
 
     async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
         """Download from the store. Other nodes are asked for a file that is not moved yet, or if the store fails."""
@@ -53,7 +52,7 @@ class StoreTransfers(Transfers):
                     self.files.note_elsewhere(sha256)
                     return size
             except presigned.NoStore:
-                self._has_store = False
+                self.files.has_store = False
             except HashMismatch:
                 await presigned.report_damage(self._cluster, sha256)
                 fault = TransferFailed(f"the copy of file {sha256} in the object store is damaged, and no node has one")
@@ -135,7 +134,7 @@ class StoreTransfers(Transfers):
                 async with self._uploads:
                     url = await presigned.upload(self._cluster, file, sending)
             except presigned.NoStore:
-                self._has_store = False
+                self.files.has_store = False
                 raise
             except ClientError as error:
                 if isinstance(error, ApiError) and error.code == "too_large":

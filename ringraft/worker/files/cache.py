@@ -33,6 +33,9 @@ REPLICAS_SHARE: Final = 0.5
 """The leader may fill this share of the limit with replicas. With more it would replace what the cache evicts."""
 REST_FACTOR: Final = 20
 """After an eviction that fell short, the next waits for this many times its duration, unless a write would fail."""
+SMALL_BYTES: Final = 16 << 20
+SMALL_FILES_KEPT: Final = 2000
+"""With an object store, a worker keeps this many idle small files. The leader tracks every file on every worker."""
 
 Release = Callable[[float], None]
 """Gives up about this many bytes of unused links and copies."""
@@ -64,6 +67,8 @@ class Cache:
         self._is_stale = limit_bytes is not None
         self._rests_until_s = 0.0
         self._evicted_bytes = 0
+        self._stored = SMALL_FILES_KEPT
+        """The files that were stored since the small ones were last thinned out."""
         files.act_as_cache()
         self._store.evictor = self
 
@@ -73,6 +78,8 @@ class Cache:
             try:
                 if self._is_stale or self._is_over(0, self._headroom_bytes):
                     await asyncio.to_thread(self._trim, 0, self._headroom_bytes)
+                if self._files.has_store and self._stored >= SMALL_FILES_KEPT // 2:
+                    await asyncio.to_thread(self.thin_out)
             except OSError as error:
                 logger.warning("cannot evict files action=evict_failed error=%s", error)
             await asyncio.sleep(LOOK_S)
@@ -91,6 +98,14 @@ class Cache:
 
     def note_stored(self, size_bytes: int) -> None:
         self._used_bytes += size_bytes
+        self._stored += 1
+
+    def thin_out(self) -> None:
+        """Evict the idle small files beyond ``SMALL_FILES_KEPT``. Millions of them fit a disk, but not the leader."""
+        with self._lock:
+            self._stored, idle_s = 0, wall_s() - IDLE_S
+            small = [one for one in self._list() if one[0] < idle_s and one[1] < SMALL_BYTES]
+            self._evict(small[:-SMALL_FILES_KEPT], math.inf)
 
     def offered_bytes(self) -> int:
         room = self._store.room_bytes()

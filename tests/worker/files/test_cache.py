@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import closing
 
 import pytest
 
@@ -17,8 +18,8 @@ class Worker:
     def __init__(self, root, **options):
         self.files = Files(Store(root / "files", free_bytes_min=0))
         self.store, self.staging, self.count = self.files.store, Staging(self.files), 0
-        options = {"is_voter": False, "directories": [root / "states"], **options}
-        self.cache = Cache(self.files, limit_bytes=1000, spare_bytes=0, free_bytes_min=0, **options)
+        options = {"limit_bytes": 1000, "is_voter": False, "directories": [root / "states"], **options}
+        self.cache = Cache(self.files, spare_bytes=0, free_bytes_min=0, **options)
 
     def put(self, *, is_uploaded=True, age_s=0):
         self.count += 1
@@ -65,6 +66,18 @@ def test_a_file_from_before_the_start_goes_only_once_the_leader_has_judged_it(wo
     worker.files.only_here = frozenset()
     worker.cache.clear()
     assert not worker.store.has(old)
+
+
+def test_only_the_newest_of_the_idle_small_files_stay(tmp_path, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.files.cache.SMALL_FILES_KEPT", 2)
+    monkeypatch.setattr("ringraft.worker.files.cache.SMALL_BYTES", 301)
+    worker = Worker(tmp_path, limit_bytes=None)
+    model = worker.store.put([bytes(400)], 400, "model").sha256
+    os.utime(worker.store.path(model), (0, 0))
+    names = [worker.put(age_s=7200) for _ in range(4)] + [worker.put() for _ in range(3)]
+    with closing(worker.files):
+        worker.cache.thin_out()
+    assert worker.has(model, *names) == [True, False, False, *[True] * 5]
 
 
 def test_a_trainers_state_counts_and_stays(worker, tmp_path):
