@@ -73,7 +73,8 @@ def _checked(call: Call, target: GenerationRecord) -> list[str]:
     if (replicator := node.replicator) is not None:
         lost, model = replicator.missing.files, target.model.hex()
         if any(sha256.hex() in lost for sha256 in target.state):
-            others = ", ".join(str(one) for one in generations.kept(node.replica.machine.tables, target.key))
+            kept = generations.kept(node.replica.machine.tables, target.key)
+            others = ", ".join(str(one) for one in kept if one != target.number) or "no other"
             raise Problem("conflict", f"a file of the trainer's state of {name} is lost; states are kept for {others}")
         is_listed = replicator.has_settled() and not replicator.untracked
         is_found = replicator.catalog.holders(model) is not None or (

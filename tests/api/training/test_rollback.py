@@ -10,6 +10,7 @@ from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.client import ApiError
 from ringraft.duties import generations as recalling
 from ringraft.duties.duty import DutyContext
+from ringraft.duties.missing_files import Missing
 from ringraft.problems.lineage import of_lineages
 from ringraft.state import invariants
 from ringraft.state.records import AncestryRecord
@@ -284,3 +285,13 @@ async def test_the_generations_of_an_earlier_release_keep_their_numbers(run, mon
         (3, True),
     ]
     assert (await run.api.post("/models/toy/rollback", {"to": 2}))[1]["nearest"] == [3]
+
+
+async def test_a_rollback_to_a_lost_state_is_refused_and_old_games_are_a_warning(run):
+    await run.start("endless")
+    await run.until_after(3, "training")
+    run.api.node.replicator.missing = Missing(files=frozenset([run.tables.generations[KEY, 2].state[0].hex()]))
+    status, problem, _ = await run.api.post("/models/toy/rollback", {"to": 2})
+    assert (status, problem["detail"]) == (409, Naming("generation 2", "1, 3"))
+    run.api.node.clock.advance_ms(round(1000 * run.api.node.settings.data.retention_s))
+    assert (await run.post("/models/toy/rollback", to=1))["warnings"] == [Naming("data.games_retention_s")]

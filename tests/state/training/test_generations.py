@@ -103,6 +103,8 @@ async def test_kept_states_are_referenced_and_include_that_of_a_best_model_that_
     kept = generations.kept(queue.machine.tables, KEY)
     states = {file async for one in references(queue.machine.tables) if one.kind == "state" for file in one.files}
     assert kept == [1, 4, 8, 9, 10] and states == {state(number)[0].hex() for number in kept}
+    queue.done(ops.UnpinFile(state(4)[0]))
+    assert generations.kept(queue.machine.tables, KEY) == [1, 8, 9, 10]
     queue.done(ops.DeleteDataset(KEY))
     assert [one async for one in references(queue.machine.tables) if one.kind == "state"] == []
 

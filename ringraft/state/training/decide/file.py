@@ -15,6 +15,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, RecordId, deci
 from ringraft.state.queue.records import Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of
+from ringraft.state.training.decide.generation import without_kept_state
 from ringraft.state.training.decide.promotion import FORMER_SINCE, without_former
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.records import GameRecord, LineageRecord, PinRecord, TrainingTables
@@ -51,7 +52,7 @@ def pin(tables: TrainingTables, op: ops.PinFile, at: EntryContext) -> Decision |
 
 @decides(ops.UnpinFile)
 def unpin(tables: TrainingTables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
-    """Remove a pin. A file without one is dropped from the lists of earlier models, which protect it like a pin."""
+    """Remove a pin. A file without one is dropped from the earlier models and states, which are kept like pins."""
     records = {("pin", op.sha256): None} if op.sha256 in tables.pins else _without_model(tables, op.sha256)
     if not records:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
@@ -61,7 +62,7 @@ def unpin(tables: TrainingTables, op: ops.UnpinFile, at: EntryContext) -> Decisi
 
 
 def _without_model(tables: TrainingTables, model: bytes) -> dict[RecordId, Any]:
-    records = without_former(tables, model)
+    records = without_former(tables, model) | without_kept_state(tables, model)
     for key, one in tables.lineages.items() if tables.version >= FORMER_SINCE else ():
         if model in one.models:
             others = tuple(each for each in one.models if each != model)

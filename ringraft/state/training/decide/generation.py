@@ -226,6 +226,18 @@ def without_states(tables: TrainingTables, key: str) -> Records:
     return ledger.records()
 
 
+def without_kept_state(tables: TrainingTables, file: bytes) -> Records:
+    """Let go of the kept states that have this file, for example because it is lost."""
+    records: Records = {}
+    for key in sorted(tables.ancestries):
+        ledger = Ledger(tables, key)
+        ledger.keep_only(
+            [one for one in generations.kept(tables, key) if file not in tables.generations[key, one].state]
+        )
+        records |= ledger.records()
+    return records
+
+
 def awaiting_recall(tables: TrainingTables, at: EntryContext) -> Decision:
     """At the upgrade: the numbers of the models so far are known only to the archive."""
     keys = {*tables.lineages, *(key for key, one in tables.configs.items() if one.promotions)} - {""}
