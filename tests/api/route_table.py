@@ -17,5 +17,5 @@ def routes(node: FakeNode) -> list[Route]:
 
 def path(route: Route) -> str:
     names = {"{id}": "x1", "{node_id}": "x1", "{sha256}": "0" * 64, "{type}": "sync", "{name}": "x1"}
-    names["{dataset}"] = "x1"
+    names["{dataset}"] = names["{config}"] = "x1"
     return functools.reduce(lambda path, name: path.replace(name, names[name]), names, route.path)

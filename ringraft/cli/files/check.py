@@ -31,7 +31,8 @@ ITEM_ROWS_MAX = 3
 WITHOUT_A_COPY = {
     "bundle": "add the game again: ringraft game add DIR",
     "best_model": "choose another best model: ringraft model promote VARIANT SHA256|none",
-    "state": "give the trainer a new state: ringraft dataset import GAME --state DIR",
+    "state": "go back with ringraft model rollback, or give the trainer a new state with ringraft dataset import GAME "
+    "--state DIR; then forget the lost one: ringraft data unpin SHA256",
     "model": "forget an earlier model: ringraft data unpin SHA256",
     "pin": "remove the pin: ringraft data unpin SHA256",
     "input": "cancel the item: ringraft work cancel ID",

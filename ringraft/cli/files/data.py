@@ -91,7 +91,7 @@ commands.read("where", Files.where, "List the nodes that have a file.", _print_p
 commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sha256} is {status}",
                example="data pin \"$SHA256\" --note 'opening book'",
                options=[SHA256, click.option("--note", help="A description of the file.")])  # fmt: skip
-commands.write("unpin", Files.unpin, "Let a pinned file or a former best model be garbage collected.",
+commands.write("unpin", Files.unpin, "Let a pinned file, former best model or kept state expire.",
                "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256])  # fmt: skip
 commands.read(
     "pins", listed(Files.pins), "List the pinned files.",

@@ -71,7 +71,7 @@ BEST = Rows(
 @cluster_command
 @watchable
 async def list_models(target: Target, game: str | None, name: str | None, first: int | None) -> None:
-    """List the best model of each game variant, or the generations of one.
+    """List the best models, or the generations of one game.
 
     With GAME, it shows the newest 100 generations: which one each comes from, the game's version, the node that trained
     it, the games in its window, and whether its trainer's state is kept for a rollback.
