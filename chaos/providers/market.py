@@ -127,15 +127,15 @@ class Market:
         self.credit = 1000.0
         self.hosts = 12
         """Vast.ai's, for each model and number of GPUs."""
-        self.traits: dict[str, set[int]] = {"taken": set(), "broken": set(), "silent": set()}
-        """The hosts that someone else has rented, that cannot start a container, and that send no heartbeat."""
+        self.traits: dict[str, set[int]] = {"taken": set(), "broken": set(), "silent": set(), "slow": set()}
+        """The hosts that someone else has rented, cannot start a container, send no heartbeat, or have a slow link."""
         self.keeps_pace = False
         """Whether Vast.ai's times between two creates or deletions are enforced. With faults they always are."""
         self.takes_own_key = False
         """Whether RunPod's REST API lets a pod delete itself."""
         self.rows_searched = 0
         self.fault_rate = 0.0
-        """The share of the requests that fail, and of the hosts with each trait."""
+        """The share of the requests that fail, and of the hosts with each trait but the last."""
         self.random = random.Random(0)
         self.environment: dict[str, str] = {}
         """More variables of every machine."""

@@ -155,6 +155,7 @@ class VastRoutes:
                 "storage_cost": STORAGE_COST, "disk_space": 500.0, "inet_up_cost": 0.004, "inet_down_cost": 0.004,
                 "cuda_max_good": 13.0 if rank else 12.2, "reliability": 0.99, "duration": 30 * 86400.0,
                 "verified": True, "rentable": True, "rented": False, "geolocation": "this machine",
+                "inet_down": 20.0 if host in self.market.traits["slow"] else 800.0,
             }  # fmt: skip
             offers += [] if self.market.is_sold_out else [offer]
         return offers

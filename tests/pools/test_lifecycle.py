@@ -6,11 +6,12 @@ from copy import copy as copy_of
 
 import pytest
 
+from ringraft.base.clock import SteadyTime
 from ringraft.pools import status
 from ringraft.pools.providers.base import Cause, Phase, ProviderError
 from ringraft.state import commands as ops
 from ringraft.state.cluster.decide import enrolment
-from ringraft.state.pools.machines import label_prefix
+from ringraft.state.pools.machines import label_prefix, spend_of
 from ringraft.state.records import VoterRecord
 from tests.pools.world import simulated
 from tests.wording import Naming
@@ -321,6 +322,27 @@ async def test_a_clock_that_is_set_back_keeps_no_idle_machine(world, is_new_lead
         world.elect()
     await world.until(lambda: not world.machines(), 50)
     assert not world.market.live() and world.tables.pools["cheap"].spent_micros > 0
+
+
+@pytest.mark.parametrize("step_s", [86_400, -86_400])
+@simulated
+async def test_a_clock_that_is_a_day_off_for_six_seconds_charges_ends_and_delays_nothing(world, step_s):
+    right_ms, off_s = world.clock.wall_ms, [0]
+    steady = SteadyTime(lambda: right_ms() / 1000 + off_s[0], world.clock.monotonic_s)
+    world.market.clock, world.clock.wall_ms = copy_of(world.clock), lambda: round(1000 * steady.now_s())
+    world.broken_hosts = {"h1", "h2"}
+    world.add_pool(budget=1, boot_timeout_s=200)
+    world.play_for_ever()
+    await world.until(lambda: sorted(world.states()) == ["booting", "booting", "running", "running"], 60)
+    before = world.market.live()
+    before[1].phase, off_s[0] = Phase.STOPPED, step_s
+    await world.after(6)
+    off_s[0] = 0
+    await world.until(lambda: world.states().count("running") == 3, 60)
+    record, now_ms = world.tables.pools["cheap"], world.clock.wall_ms()
+    assert [one for one in before if one.ended_ms] == [before[1]] and not world.problems()
+    assert spend_of(world.tables, record, now_ms) / 1e6 == pytest.approx(world.market.bill(), rel=0.1)
+    assert [(host, round((until - now_ms) / 3_600_000)) for host, until in record.avoided] == [("h1", 24)]
 
 
 @simulated

@@ -77,6 +77,7 @@ FIELDS: Final[Mapping[str, Field]] = {
             "verified": Field(schema.Boolean(), "Only hosts that Vast.ai has verified. Default: true."),
             "interruptible": Field(schema.Boolean(), "Bid for machines, which is cheaper. Default: false."),
             "reliability_min": Field(schema.Number(0, 1), "Default: 0.95."),
+            "download_mbit_per_s_min": Field(schema.Number(0, 100_000), "The host's slowest link. Default: 100."),
             "traffic_price_max_per_gb": Field(schema.Number(0, 100), "Dollars, up or down. Default: 0.02."),
         })
     ),

@@ -47,6 +47,8 @@ PAGE_TRIES: Final = 3
 """Another pool, or a person, may have asked for the list within the interval."""
 RELIABILITY_MIN: Final = 0.95
 TRAFFIC_PRICE_MAX_PER_GB: Final = 0.02
+DOWNLOAD_MBIT_PER_S_MIN: Final = 100
+"""On a slower link, an image of several GB takes much of ``boot_timeout_s``."""
 DURATION_MIN_S: Final = 86400
 """A host ends a rental on the date that its offer names."""
 BID_FACTOR: Final = 1.2
@@ -254,6 +256,7 @@ class Vast:
             "num_gpus": {"in": [spec.gpu_count]},
             "reliability": {"gte": options.get("reliability_min", RELIABILITY_MIN)},
             "duration": {"gte": DURATION_MIN_S},
+            "inet_down": {"gte": options.get("download_mbit_per_s_min", DOWNLOAD_MBIT_PER_S_MIN)},
             "inet_up_cost": traffic,
             "inet_down_cost": traffic,
             "disk_space": {"gte": spec.disk_gb},

@@ -86,6 +86,14 @@ async def test_a_host_whose_driver_is_too_old_for_the_image_is_not_offered(serve
     assert await provider_of(server, image="nvidia/cuda:13.1.0-base-ubuntu24.04").offers(Search()) == []
 
 
+@only_vast
+async def test_a_host_whose_link_is_too_slow_for_an_image_is_offered_only_on_request(server):
+    cheapest, *others = await provider_of(server).offers(Search())
+    server.market.traits["slow"] = {int(cheapest.host)}
+    assert await provider_of(server).offers(Search()) == others
+    assert cheapest in await provider_of(server, vast={"download_mbit_per_s_min": 10}).offers(Search())
+
+
 async def test_an_offer_above_the_limit_is_shown_and_never_rented(server):
     outcome = await rent(provider_of(server, price_max_per_hour=0.3))
     assert isinstance(outcome, NotMade)
