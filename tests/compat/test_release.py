@@ -204,6 +204,10 @@ def test_an_endless_loop_pools_and_receivers_go_on_after_the_upgrade(cluster, ex
     cluster.worker("w2", *WITH_SECRET, "--set", "worker.allow_code=true", "--set", "worker.slots=2",
                    "--set", "worker.work_types=plan,selfplay,training,evaluation")  # fmt: skip
     eventually(lambda: cluster.get("n1", status).ok()["generation"] > old["generation"] + 1)
+    # The generations keep their numbers, and the first new one goes on from the state that the release left.
+    rows = {one["generation"]: one for one in cluster.get("n1", f"/models/{old['config']}/generations").ok()["items"]}
+    assert all(rows[one["number"]]["model"] == one["model"] for one in old["history"])
+    assert [one["parent_generation"] for one in rows.values()] == [None, *list(rows)[:-1]]
 
 
 @pytest.mark.parametrize("release", ["0.3.0"], indirect=True)

@@ -176,13 +176,16 @@ def _with_recorded(line: Line, tables: Tables, key: str, numbers: Sequence[int],
     records = [one for number in numbers if (one := generations.generation(tables, key, number)) is not None]
     if not records:
         return line
-    own = {one.model.hex(): one for one in records if generations.number_of(tables, key, one.model) == one.number}
+    own = {one.model.hex(): one for one in records}
+    if len(own) < len(records):
+        own = {one.model.hex(): one for one in records if generations.number_of(tables, key, one.model) == one.number}
     older = {model: at for model, at in line.generations.items() if at < records[0].number and model not in own}
     details = {row["model"]: row for row in line.rows}
     rows = [row for row in line.rows if row["model"] in older]
     for model, one in list(own.items())[-limit:]:
         rows.append({**UNTRAINED, **details.get(model, {}), **generation_view(tables, one), "at_wall_ms": one.wall_ms})
-    abandoned = {model for model, one in own.items() if generations.is_abandoned(tables, key, one.number)}
+    ranges = generations.ancestry_of(tables, key).abandoned
+    abandoned = {model for model, one in own.items() if ranges and generations.is_within(ranges, one.number)}
     known = older | {model: one.number for model, one in own.items()}
     guests = (row for row in line.rows if row["model"] not in known and row["at_wall_ms"] >= records[-1].wall_ms)
     for number, row in enumerate(guests, records[-1].number + 1):
