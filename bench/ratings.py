@@ -2,7 +2,7 @@
 
     python -m bench.ratings                 10 experiments of 990 generations; about 15 seconds
     python -m bench.ratings --experiments 1
-    python -m bench.ratings --experiments 1 --models 3000 --items 20 --sizes
+    python -m bench.ratings --experiments 1 --models 3000 --items 4 --sizes
     python -m bench.ratings --experiments 1 --models 2000 --opponents any
 
 Each model is 3 Elo stronger than the one before. It plays a gate and four rating matches, against the earlier models
@@ -31,6 +31,7 @@ from chaos.machine import machine_line
 from ringraft.archive.row import render_body
 from ringraft.archive.store import Archive
 from ringraft.node import archive_tables
+from ringraft.node.gc import NEVER, YOUNG, YOUNG_COLLECTIONS
 from ringraft.state.machine import StateMachine
 from ringraft.state.training.results import with_replaced
 from ringraft.training.history.lines import read_lines, verdict_of
@@ -127,19 +128,19 @@ async def measure(played: Sequence[GameResult], truth: Mapping[str, float], dire
     await archive.close()
 
 
-async def verdict(archive: Archive, results: Results) -> None:
+async def verdict(archive: Archive, results: Results, config: str = CONFIG) -> None:
     """What the leader does for each running training, with current ratings."""
-    await results.ratings(CONFIG)
-    [line] = await read_lines(archive, results, StateMachine().tables, CONFIG, [CONFIG], START_MS)
+    await results.ratings(config)
+    [line] = await read_lines(archive, results, StateMachine().tables, config, [config], START_MS)
     await asyncio.to_thread(verdict_of, line)
 
 
-async def kept_bytes(archive: Archive) -> int:
+async def kept_bytes(archive: Archive, config: str = CONFIG) -> int:
     """The memory that a voter keeps after it has rated the results and given a verdict."""
     gc.collect()
     tracemalloc.start()
     results = Results(archive)
-    await verdict(archive, results)
+    await verdict(archive, results, config)
     gc.collect()
     kept, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
@@ -167,6 +168,8 @@ def main(argv: Sequence[str] | None = None) -> None:
             parser.error(f"--{name} is {getattr(given, name)}; it must be at least 1")
     played, truth = results_of(given.experiments, given.models, given.items, is_any=given.opponents == "any")
     print(machine_line())
+    # As on a voter, whose garbage collector leaves the oldest generation alone.
+    gc.set_threshold(YOUNG, YOUNG_COLLECTIONS, NEVER)
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(measure(played, truth, Path(directory), sizes=given.sizes))
 

@@ -207,6 +207,18 @@ async def test_a_result_without_its_distinct_games_is_completed_by_the_sync(clus
     assert (round(before[0].error), round(after[0].error)) == (169, 332), "the intervals of 15-5 and of 3-1"
 
 
+async def test_a_result_that_came_from_release_0_3_gets_its_node_from_another_voter(cluster: FakeCluster) -> None:
+    n1, n2, _ = cluster.nodes.values()
+    whole = GameResult("e@1", "hex5_2p", "e", "evaluation", 1, ("a", "random"), (15, 0, 5), node="w7")
+    await log(n1).add([whole])
+    await log(n2).add([replace(whole, node=None)])
+    for node in (n1, n2):
+        async with ApiClient(node) as api:
+            await api.post("/elo/sync/trigger")
+            _, rows, _ = await api.get("/elo/history")
+        assert [(row["work_id"], row["node"]) for row in rows["items"]] == [("e", "w7")]
+
+
 async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) -> None:
     server = cluster.nodes["n2"].server
     assert server is not None

@@ -137,3 +137,34 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
         : severity is not None
     ]
     assert verdict["answer"] == answer and all(answer in one.cause for one in found)
+
+
+async def test_a_model_whose_gate_is_running_is_not_called_rejected(api):
+    async def detail():
+        return (await ok(api.get("/training/progress?config=hex5_2p")))["verdict"]["detail"]
+
+    await train(api, "t0", A)
+    await ok(api.post("/models", {"config": "hex5_2p", "model": A}))
+    await train(api, "t1", B, {"judge": {}})
+    await ok(api.post("/elo/result", HEX | {"candidate": B, "opponent": A, "wins": 7, "losses": 3}))
+    assert "being judged" in await detail() and "did not replace" not in await detail()
+    await ok(api.post("/work/cancel", {"work_id": api.node.replica.machine.tables.items["t1"].end.then}))
+    assert "being judged" not in await detail() and "did not replace" in await detail()
+
+
+async def test_the_verdict_of_a_long_run_stands_for_a_while_or_until_its_best_model_changes(api, monkeypatch):
+    monkeypatch.setattr(lines, "REUSED_AGENTS_MIN", 2)
+    monkeypatch.setattr(lines, "REUSED_MS_PER_AGENT", 30_000)
+    verdicts, tables = Verdicts(api.node.archive, api.node.results), api.node.replica.machine.tables
+
+    async def gain_after(wins):
+        await ok(api.post("/elo/result", HEX | {"candidate": B, "opponent": A, "wins": wins, "losses": 10}))
+        return (await verdicts.of(tables, "hex5_2p"))["gain"]["value"]
+
+    await train(api, "t0", A)
+    await train(api, "t1", B)
+    assert await gain_after(10) == await gain_after(30) == 0
+    api.node.clock.advance_ms(60_000)
+    later = await gain_after(30)
+    await ok(api.post("/models", {"config": "hex5_2p", "model": B}))
+    assert 0 < later < await gain_after(90)
