@@ -31,6 +31,9 @@ CREATE TABLE IF NOT EXISTS folded (
 CREATE TABLE IF NOT EXISTS folded_games (
     minute INTEGER, config TEXT, games INTEGER, PRIMARY KEY (minute, config)
 ) WITHOUT ROWID;
+CREATE TEMP TABLE IF NOT EXISTS gone (
+    key TEXT, at INTEGER, grp TEXT, work_type TEXT, state TEXT, created INTEGER, is_counted INTEGER
+);
 """
 """A sweep has removed what finished before ``until_ms``. Another voter counted the items before ``adopted_ms``.
 ``scanned_ms`` goes back when an older item arrives.
@@ -42,20 +45,29 @@ SHARED: Final = {
     "sweep": (str, int),
 }
 """What voters copy from each other, with the types of the columns."""
-FOLD: Final = (
-    "INSERT INTO folded VALUES (:group, :work_type, :state, 1, :at, :at, :created) ON CONFLICT (grp, work_type, state) "
-    "DO UPDATE SET count = count + 1, first_wall_ms = MIN(first_wall_ms, :at), last_wall_ms = MAX(last_wall_ms, :at), "
-    "created_wall_ms = CASE WHEN :at < first_wall_ms THEN :created ELSE created_wall_ms END"
+REMOVE: Final = (
+    "DELETE FROM gone WHERE NOT EXISTS (SELECT 1 FROM item WHERE item.key = gone.key AND finished_wall_ms = at)",
+    "INSERT INTO folded SELECT grp, work_type, state, 1, at, at, created FROM gone "
+    "WHERE grp IS NOT NULL AND NOT is_counted ON CONFLICT (grp, work_type, state) DO UPDATE SET count = count + 1, "
+    "first_wall_ms = MIN(first_wall_ms, excluded.first_wall_ms), "
+    "last_wall_ms = MAX(last_wall_ms, excluded.last_wall_ms), created_wall_ms = "
+    "CASE WHEN excluded.first_wall_ms < first_wall_ms THEN excluded.created_wall_ms ELSE created_wall_ms END",
+    "INSERT INTO folded_games SELECT at / 60000, config, games FROM gone CROSS JOIN played "
+    "WHERE at_wall_ms = at AND played.key = gone.key AND NOT is_counted "
+    "ON CONFLICT (minute, config) DO UPDATE SET games = games + excluded.games",
+    "DELETE FROM played WHERE at_wall_ms IN (SELECT at FROM gone) AND +key IN (SELECT key FROM gone)",
+    "DELETE FROM failure WHERE key IN (SELECT key FROM gone)",
+    "DELETE FROM item WHERE key IN (SELECT key FROM gone)",
+    "DELETE FROM gone",
 )
-FOLD_GAMES: Final = (
-    "INSERT INTO folded_games SELECT at_wall_ms / 60000, config, games FROM played WHERE at_wall_ms = :at "
-    "AND key = :key ON CONFLICT (minute, config) DO UPDATE SET games = games + excluded.games"
-)
+"""Removes the items in ``gone``. After each statement the thread waits for the GIL, so there are few."""
+GONE_AT_ONCE: Final = 125
+"""Older versions of SQLite allow 999 parameters in a statement."""
 FOLDED_TYPES: Final = ("selfplay", "evaluation")
 FOLDS_SINCE: Final = 8
 """A body starts with its command version. Items of earlier versions were stored with the promise to keep them."""
 SWEPT_AT_ONCE: Final = 500
-"""Items per transaction, which takes about 25 ms of the writing thread."""
+"""Items per transaction. Results wait for at most one."""
 _CANDIDATES: Final = (
     "SELECT key, state, work_type, grp, node_id, finished_wall_ms, "
     f"CASE WHEN key GLOB '{LOOP_PREFIX}*.*' OR work_type = 'training' THEN body ELSE x'' END FROM item "
@@ -151,7 +163,9 @@ def next_step(connection: sqlite3.Connection, sweep: Sweep, before_ms: int) -> S
     ).fetchone()
     if last_ms is None:
         return None
-    found = _selected(connection, "finished_wall_ms BETWEEN ? AND ?", from_ms, last_ms)
+    # This spares the unpacking of an earlier release's items, of which there may be millions.
+    newer = f" AND body >= x'{FOLDS_SINCE:02x}'" if sweep is Sweep.FOLD else ""
+    found = _selected(connection, f"finished_wall_ms BETWEEN ? AND ?{newer}", from_ms, last_ms)
     return Step(sweep, from_ms, last_ms + 1, [one for one in found if sweep in one.sweeps])
 
 
@@ -161,36 +175,35 @@ def take_step(connection: sqlite3.Connection, step: Step, in_state: Container[st
     if not connection.execute(sql, {"to": step.until_ms, "name": step.sweep.value, "from": step.from_ms}).rowcount:
         return []
     adopted = dict(connection.execute("SELECT name, adopted_ms FROM sweep"))
-    removed = []
+    gone = {}
     for one in step.items:
         is_counted = any(one.at < adopted[sweep] for sweep in one.sweeps)
         if is_counted and connection.execute("SELECT 1 FROM spared WHERE key = ?", (one.key,)).fetchone():
             continue
         if one.key in in_state and not is_counted:
             connection.execute("INSERT OR IGNORE INTO spared VALUES (?)", (one.key,))
-        elif _remove(connection, one, is_counted=is_counted):
-            removed.append(one.key)
+        else:
+            gone[one] = is_counted
+    removed = _remove(connection, gone)
     # Reports of games start on a full hour.
     connection.execute("DELETE FROM folded_games WHERE minute < ?", ((step.until_ms // 1000 - SPAN_MAX_S) // 60 - 60,))
     if step.sweep is Sweep.PRUNE:
-        gone = "NOT EXISTS (SELECT 1 FROM item WHERE item.key = failure.key AND state = 'FAILED')"
-        sql = f"DELETE FROM failure WHERE at_wall_ms >= ? AND at_wall_ms < ? AND {gone}"
+        retried = "NOT EXISTS (SELECT 1 FROM item WHERE item.key = failure.key AND state = 'FAILED')"
+        sql = f"DELETE FROM failure WHERE at_wall_ms >= ? AND at_wall_ms < ? AND {retried}"
         connection.execute(sql, (step.from_ms, step.until_ms))
     return removed
 
 
-def _remove(connection: sqlite3.Connection, one: Old, *, is_counted: bool) -> bool:
-    values = one._asdict()
-    if not connection.execute("DELETE FROM item WHERE key = :key AND finished_wall_ms = :at", values).rowcount:
-        return False
-    if not is_counted:
-        connection.execute(FOLD_GAMES, values)
-        if one.group is not None:
-            connection.execute(FOLD, values)
-    connection.execute("DELETE FROM played WHERE at_wall_ms = :at AND key = :key", values)
-    if one.state == "FAILED":
-        connection.execute("DELETE FROM failure WHERE key = :key", values)
-    return True
+def _remove(connection: sqlite3.Connection, gone: Mapping[Old, bool]) -> list[str]:
+    """``gone`` tells for each item whether it is in the totals already."""
+    rows = [(*one[:-1], is_counted) for one, is_counted in gone.items()]
+    for first in range(0, len(rows), GONE_AT_ONCE):
+        some = rows[first : first + GONE_AT_ONCE]
+        places = ", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * len(some))
+        connection.execute(f"INSERT INTO gone VALUES {places}", [value for row in some for value in row])
+    for sql in REMOVE if gone else ():
+        connection.execute(sql)
+    return [one.key for one in gone]
 
 
 def spared_keys(connection: sqlite3.Connection, after: str) -> list[str]:
@@ -204,7 +217,7 @@ def release(connection: sqlite3.Connection, keys: Sequence[str]) -> list[str]:
     spared = [key for key in keys if connection.execute("DELETE FROM spared WHERE key = ?", (key,)).rowcount]
     found = [one for key in spared for one in _selected(connection, "key = ?", key)]
     passed = [one for one in found if any(one.at < until[sweep] for sweep in one.sweeps)]
-    return [one.key for one in passed if _remove(connection, one, is_counted=False)]
+    return _remove(connection, dict.fromkeys(passed, False))
 
 
 def shared(connection: sqlite3.Connection) -> dict[str, list[list[str | int]]]:

@@ -19,7 +19,7 @@ NO_GROUP: Final = ""
 ALL_GROUPS: Final = b""
 """In ``kind_total``, the ``grp`` of the rows that count all items. It sorts after every name."""
 FILLED_AT_ONCE: Final = 2000
-"""Rows per step of the filling. A step takes about 20 ms of the writing thread."""
+"""Rows per step of the filling. Results wait for at most one."""
 ROW_COST: Final = 10
 """About so many rows of ``item_kind`` can be read in the time of one of ``item``."""
 
