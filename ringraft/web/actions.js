@@ -17,8 +17,8 @@ export function toast(text, { isError = false } = {}) {
   if (!isError) toastTimer = setTimeout(dismiss, TOAST_MS);
 }
 
-/** Shows a confirmation dialog. Resolves to true if the user agrees. */
-export function confirm(title, text, verb) {
+/** Shows a confirmation dialog, with `details` above its text. Resolves to true if the user agrees. */
+export function confirm(title, text, verb, details = null) {
   const dialog = document.getElementById("dialog");
   return new Promise((resolve) => {
     const answer = (agreed) => () => {
@@ -28,6 +28,7 @@ export function confirm(title, text, verb) {
     render(
       dialog,
       h("h2", { id: "dialog-title" }, title),
+      details,
       h("p", text),
       h(
         "div.actions",
@@ -61,18 +62,25 @@ export function roleButton(role, text, onclick, props = {}) {
   return h("button", { ...props, "aria-disabled": "true", title: why, onclick: explain }, text);
 }
 
+/** Runs an action that ends in a write, and shows its outcome. `act` resolves to the message, or to null for none. */
+export async function reported(title, act) {
+  try {
+    const done = await act();
+    if (done === null) return;
+    toast(done);
+  } catch (error) {
+    const outcome = error.outcome === "unknown" ? "the outcome is unknown" : "not done";
+    toast(`${title}: ${outcome}. ${error.message}`, { isError: true });
+  }
+  session.refresh();
+}
+
 /** A button that asks for confirmation and then posts one write. `done` is the success message. */
 export function actionButton({ role, verb, title, text, path, body = null, done }) {
-  const run = async () => {
-    if (!(await confirm(`${title}?`, text, verb))) return;
-    try {
-      await write(path, body);
-      toast(done);
-    } catch (error) {
-      const outcome = error.outcome === "unknown" ? "the outcome is unknown" : "not done";
-      toast(`${title}: ${outcome}. ${error.message}`, { isError: true });
-    }
-    session.refresh();
+  const act = async () => {
+    if (!(await confirm(`${title}?`, text, verb))) return null;
+    await write(path, body);
+    return done;
   };
-  return roleButton(role, verb, run, { "aria-label": title, key: verb });
+  return roleButton(role, verb, () => reported(title, act), { "aria-label": title, key: verb });
 }

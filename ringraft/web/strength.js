@@ -61,14 +61,15 @@ export function eloChart(progress, { size, withBaselines = false } = {}) {
     values: models.map((model) => (isIn(model) ? model.elo : null)),
     errors: models.map((model) => model.error),
   });
-  const confirmed = (isIn) => (model) => !model.is_provisional && isIn(model);
+  const confirmed = (isIn) => (model) => !model.is_provisional && !model.is_abandoned && isIn(model);
   const all = hasLineage
     ? [
         series("Best model and its ancestors", "blue", "marked", confirmed((model) => line.has(model))),
         series("Other models", "cyan", "dots", confirmed((model) => !line.has(model))),
       ]
     : [series("Elo", "blue", "marked", confirmed(() => true))];
-  all.push(series("Provisional", "gray", "dots", (model) => model.is_provisional));
+  all.push(series("Provisional", "gray", "dots", (model) => model.is_provisional && !model.is_abandoned));
+  all.push(series("Abandoned", "amber", "dots", (model) => model.is_abandoned));
   return chart({
     label: "Elo by generation, with 95% intervals",
     size,

@@ -391,6 +391,45 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
         await page.shows("#dataset", "10 in the window")
 
 
+async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as ask:
+        for number, model in enumerate(MODELS[:4]):
+            config = {"board_type": "hex5", "model": MODELS[number - 1] if number else None}
+            played = {"work_type": "selfplay", "config": config | {"num_games": 10}}
+            await finish(ask, played, result={"games": 10, "sha256": model[::-1]})
+            training = {"work_type": "training", "config": config, "game_dataset": {"window_games": 20}}
+            await finish(ask, training, result={"model": model})
+            await ok(ask.post("/models", {"config": "hex5", "model": model}))
+            await experiments.games(ask, f"{model}@8", "random", wins := (22, 30, 24, 12)[number], 40 - wins)
+        await ok(ask.post("/loop/start", {"board_type": "hex5", "endless": True, "num_games": 77}))
+        await ok(ask.post("/datasets/hex5/exclude", {"file": MODELS[0][::-1], "why": HOSTILE}))
+        await page.open(node.url + "/#/training/hex5_2p")
+        await page.click("[aria-label='Roll back to generation 2']")
+        await page.shows("#effects", "the games of generations 3–4")
+        assert await page.unlabelled_controls() == []
+        await page.screenshot(tmp_path / "dry-run.png")
+        assert (await ok(ask.get("/models/hex5")))["generation"] == 4
+        await page.click("#dialog-yes")
+        await page.shows("#branches", "From 4 to 2")
+        await page.shows("#exclusions", "20 games in 2 files")
+        assert await page.column("#models .badge") == ["Abandoned", "Abandoned", "Best", "Ancestor"]
+        assert HOSTILE[:20] in await page.text("#exclusions")
+
+        await page.click("#toast button")
+        await page.click("[aria-label='Fork generation 4']")
+        await page.until("document.activeElement.id === 'fork-name'")
+        await page.type("#fork-name", "again")
+        await page.click("#dialog-yes")
+        await page.shows("#branches", "Forked from")
+        assert (await ok(ask.get("/loop/status?id=again")))["settings"] == {"num_games": 77}
+        assert (await ok(ask.get("/datasets/hex5:again")))["excluded"]["games"] == 10
+        await page.click("#branches a")
+        await page.shows("#branches", "hex5: again at generation 4")
+        await page.screenshot(tmp_path / "branches.png")
+        await page.width(390)
+        await page.until(f"{TOO_WIDE}.length === 0")
+
+
 async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):
     gpus = ({"name": HOSTILE, "percent": 50},) * 8
     members = {f"w{n}": Member(f"w{n}", MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=gpus) for n in range(200)}

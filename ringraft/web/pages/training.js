@@ -2,6 +2,7 @@
 
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
+import { branchButtons, branchesCard, exclusionsCard, trainingLink } from "../branches.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { comparisonCards } from "../experiments.js";
@@ -80,9 +81,10 @@ export async function load({ path, params }) {
   const config = path[1] ?? (lines > 1 ? variant : listed[0]);
   const plans = allPlans.filter((plan) => plan.config === config && !isMatch(plan));
   const newestGauntlets = plans.filter((plan) => plan.kind === "gauntlet").slice(0, GAUNTLETS_SHOWN);
-  const [progress, dataset, problems, ...gauntlets] = await Promise.all([
+  const [progress, dataset, branches, problems, ...gauntlets] = await Promise.all([
     get("training/progress", { config, span_s: SPANS_S[spanOf(params)] }),
     optional(get(`datasets/${encodeURIComponent(config)}`, { consistency: "stale" })),
+    optional(get(`models/${encodeURIComponent(config)}`, { consistency: "stale" })),
     loadProblems(config),
     ...newestGauntlets.map((plan) => optional(loadGauntlet(plan.id))),
   ]);
@@ -90,8 +92,8 @@ export async function load({ path, params }) {
   const metrics =
     newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
   const own = campaigns.items.filter((one) => !one.loop && keyOf(one) === config);
-  const found = gauntlets.filter(Boolean);
-  return { configs, comparison, progress, dataset, problems, plans, gauntlets: found, campaigns: own, newest, metrics };
+  const runs = { plans, gauntlets: gauntlets.filter(Boolean), campaigns: own };
+  return { configs, comparison, progress, dataset, branches, problems, newest, metrics, ...runs };
 }
 
 export function view(loaded, { params }) {
@@ -156,11 +158,12 @@ export function view(loaded, { params }) {
         gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
       ),
     ),
-    dataset?.items > 0 && datasetCard(dataset),
+    dataset?.items > 0 && [datasetCard(dataset), exclusionsCard(dataset)],
     plots &&
       card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
     gauntlets.map((gauntlet) => gauntletCard(gauntlet, nameOf)),
-    models.length > 0 && modelsCard(progress, nameOf, params),
+    branchesCard(loaded.branches),
+    models.length > 0 && modelsCard(progress, nameOf, params, plans.find((plan) => plan.kind === "loop")),
     progress.baselines.length > 1 && baselinesCard(progress.baselines),
     runs,
   ];
@@ -208,11 +211,11 @@ function lossCards(progress) {
   );
 }
 
-function datasetCard({ games, rows, files, bytes: size, window: current, state, use }) {
+function datasetCard({ games, rows, files, bytes: size, window: current, state, use, games_from: source }) {
   const inWindow = (text) => `${text} in the window`;
   return card(
     "Dataset",
-    { id: "dataset" },
+    { id: "dataset", aside: source && h("small", "The games of ", trainingLink(source)) },
     figures(
       ["Games", count(games), inWindow(count(current.games))],
       rows > 0 && ["Rows", count(rows), inWindow(count(current.rows))],
@@ -238,14 +241,23 @@ function gauntletCard(gauntlet, nameOf) {
   );
 }
 
-function modelsCard(progress, nameOf, params) {
+function modelsCard(progress, nameOf, params, loop) {
   const { config, models, best } = progress;
   const line = new Set(ancestry(bestModel(progress), models));
   const lineage = (model) =>
     model.model === best
       ? badge("Best", "green")
-      : line.has(model) && model !== bestModel(progress) && badge("Ancestor", "blue");
-  const parent = (model) => (model.parent ? nameOf(model.parent) : muted(model.work_id ? "Scratch" : "Unknown"));
+      : model.is_abandoned
+        ? badge("Abandoned", "amber")
+        : line.has(model) && model !== bestModel(progress) && badge("Ancestor", "blue");
+  const parent = (model) => {
+    if (model.parent_config && model.parent_config !== config) {
+      return [trainingLink(model.parent_config), ` at ${model.parent_generation}`];
+    }
+    return model.parent ? nameOf(model.parent) : muted(model.work_id ? "Scratch" : "Unknown");
+  };
+  const actions = (model) =>
+    h("div.actions", branchButtons(config, model, loop), downloadButton(model.model, fileName(config, model)));
   const losses = [...new Set(models.flatMap((model) => Object.keys(model.losses)))].slice(0, 2);
   return card(
     "Models",
@@ -268,7 +280,7 @@ function modelsCard(progress, nameOf, params) {
               : muted("Elsewhere"),
           "number wide",
         ],
-        ["", (model) => downloadButton(model.model, fileName(config, model)), "number"],
+        ["", actions, "number"],
       ],
       pageOf(models.toReversed(), params, MODELS_PER_PAGE),
       (model) => model.model,
