@@ -35,6 +35,7 @@ def history_command(rng: random.Random, tables: Tables) -> ops.Op:
         ops.ExcludeGames(key, rng.choice((Selection(node=node), Selection(generations=(number, number))))),
         ops.IncludeGames(key, rng.choice((Selection(node=node), Selection(generations=(0, number))))),
         rng.choice((ops.DistrustNode(node, rng.choice((0, tables.wall_ms))), ops.TrustNode(node))),
+        ops.RollBack(key, number, rng.random() < 0.3),
         ops.DeleteDataset(other),
         ops.AddGame(GAME, rng.randbytes(32), ("random",), (), b"\x80", has_state=True),
         ops.RestoreGame(GAME, rng.randint(1, 4)),

@@ -298,7 +298,7 @@ def check_datasets(tables: Tables) -> None:
             assert position == totals.items and one.wall_ms >= next_ms, f"item {position} of {key} is out of order"
             seen.add(totals)
             totals, next_ms = totals.plus(one), one.wall_ms + len(one.files)
-        assert totals == dataset.totals and seen.issuperset(starts), f"the totals of {key} do not match its items"
+        assert totals == dataset.totals and {*seen, totals} >= {*starts}, f"the totals of {key} differ from its items"
 
 
 def check_meters(tables: Tables) -> None:

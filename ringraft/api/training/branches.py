@@ -8,12 +8,13 @@ from typing import Any
 from ringraft.api.server import model_names
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
+from ringraft.api.training.generations import check_files
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import shown
 from ringraft.state.commands import Fork, SetGamesFrom
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR, games_of
+from ringraft.state.training.datasets import SEPARATOR, games_of, unlisted
 from ringraft.state.training.generations import ancestry_of
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
@@ -31,14 +32,16 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     return source
 
 
-def fork_of(tables: Tables, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]:
+def fork_of(call: Call, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]:
     """The command for a loop's ``from``, and the model that it starts with. Raises Problem."""
+    tables = call.node.replica.machine.tables
     if "model" in config:
         raise Problem("conflict", "/model cannot be combined with from, which names the model too; leave one out")
     try:
         parent, number, model = model_names.generation(tables, config["from"], key.partition(SEPARATOR)[0])
     except model_names.UnknownModel as error:
         raise Problem("not_found", f"/from {error}") from None
+    check_files(call, tables.generations[parent, number])
     return Fork(key, parent, number, source_of(tables, key, config)), model
 
 
@@ -61,6 +64,6 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
         found.append(
             f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults unless you give them"
         )
-    if "games_from" not in config and not games_of(tables, key).totals[0]:
+    if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals[0]:
         found.append(f"the games of {config['from']} are no longer listed, so the fork starts without games")
     return found

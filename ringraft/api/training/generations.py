@@ -55,7 +55,7 @@ async def rollback(call: Call) -> RolledBack:
     tables, body = call.node.replica.machine.tables, call.body
     key, is_dry = variants.used_key(tables, call.params["config"]), bool(body.get("dry_run"))
     op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name)
-    warnings = [] if (target := generations.generation(tables, key, op.to)) is None else _checked(call, target)
+    warnings = [] if (target := generations.generation(tables, key, op.to)) is None else check_files(call, target)
     if is_dry:
         decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
         if isinstance(decision, Rejected):
@@ -67,7 +67,7 @@ async def rollback(call: Call) -> RolledBack:
     return cast(RolledBack, {**answer, "dry_run": is_dry, "warnings": warnings})
 
 
-def _checked(call: Call, target: GenerationRecord) -> list[str]:
+def check_files(call: Call, target: GenerationRecord) -> list[str]:
     """Return the warnings about a generation's files. Raises Problem if its model or its state is known to be gone."""
     node, name = call.node, f"generation {target.number} of {target.key}"
     if (replicator := node.replicator) is not None:

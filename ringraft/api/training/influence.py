@@ -14,7 +14,7 @@ from ringraft.state.model import Rejected
 from ringraft.state.records import GenerationRecord, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.datasets import SEPARATOR, games_of
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.volumes import concerning, volumes_of
 
@@ -67,10 +67,7 @@ def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played
     if one.span is None:
         return False
     born, first, end = one.span[0], one.span[1][0], one.span[2][0]
-    variant = one.key.partition(SEPARATOR)[0]
-    # The window may be of another experiment's games.
-    keys = (key for key in (one.key, *played) if key.partition(SEPARATOR)[0] == variant and key in tables.datasets)
-    key = next((key for key in keys if tables.datasets[key].born == born), "")
+    key = games.key if (games := games_of(tables, one.key)).born == born else ""
     count = played[key].count_in(first, end) if key in played else 0
     if not count or one.left_out is None or one.left_out[0] < count:
         return count > 0

@@ -91,7 +91,7 @@ class Loops(plans.Plans):
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await super()._first_op(call, name, config)
         key = _key_of(config)
-        fork, best = branches.fork_of(tables, key, config) if "from" in config else (None, best_of(tables, key))
+        fork, best = branches.fork_of(call, key, config) if "from" in config else (None, best_of(tables, key))
         trained = await newest_generation(call, key) if fork is None else fork.generation
         config = config | {"first_generation": trained + 1}
         if fork is not None and not (config.get("endless") or "name" in config):

@@ -118,6 +118,7 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
     if has_experiments or games_ms is None:
         games_ms = dataset.next_wall_ms if dataset is not None and dataset.totals[0] else None
     return {
+        **cast(Models, branches_view(tables, record.class_key)),
         "config": record.class_key,
         "model": record.model.hex() or None,
         "promoted_at": rfc3339(record.promoted_wall_ms),
@@ -126,7 +127,6 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
         "games_at": rfc3339(games_ms),
         "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
-        **branches_view(tables, record.class_key),
     }
 
 

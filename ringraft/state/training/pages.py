@@ -145,8 +145,8 @@ def items_of(page: GamesPageRecord) -> Iterator[Played]:
 
 def takes(page: GamesPageRecord, one: Played) -> bool:
     """Whether the item goes into this page. One that was begun without origins takes no item that has one."""
-    if len(page.items) >= PAGE_BYTES:
-        return False
+    if not 0 < len(page.items) < PAGE_BYTES:
+        return not page.items
     return len(summary_of(page).node_numbers) < SUMMARY_ITEMS_MAX if page.origins else one.origin == UNKNOWN
 
 

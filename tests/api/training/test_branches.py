@@ -128,6 +128,23 @@ async def test_a_loop_trains_on_other_games_until_it_takes_over(api):
     assert await ok(api.get(f"/datasets/{training['dataset']}/items?{query}")) == items
 
 
+async def test_distrust_names_the_models_that_learned_from_a_worker_s_games_elsewhere(api):
+    await ok(api.post("/loop/start", {**HEX, "name": "big", "games_from": "a", "endless": True, "num_games": 4}))
+    item = (await ok(api.post("/work/claim", {"node_id": "w2"})))["work"]
+    await ok(
+        api.post(
+            "/work/complete",
+            {"work_id": item["work_id"], "token": item["lease"]["token"], "result": {"model": "bb" * 32}},
+        )
+    )
+    await ok(api.post("/loop/start", {**HEX, "name": "b", "from": "a@2"}))
+    found = (await ok(api.post("/admin/distrust", {"node_id": "w1", "dry_run": True})))["models"]
+    assert {row["dataset"]: row["generations"] for row in found}.items() >= {
+        "hex5_2p:big": [1],
+        "hex5_2p:b": [2],
+    }.items()
+
+
 def test_the_fields_of_a_loop_are_properties_of_its_request():
     start = document(loops.routes(), timeout_s_max=60)["paths"]["/loop/start"]["post"]
     properties = start["requestBody"]["content"]["application/json"]["schema"]["properties"]

@@ -123,6 +123,44 @@ def test_a_fork_keeps_the_exclusions_of_its_time_and_a_follower_has_those_of_now
     assert run.window(follower, everything) == [1, 5]
 
 
+def test_a_fork_of_an_abandoned_generation_has_the_games_of_its_branch(run):
+    everything = (0, 0, 100)
+    run.generations(3).queue.done(ops.RollBack(A, 1))
+    run.generations(1).queue.done(ops.Fork(B, A, 3))
+    run.queue.done(ops.Fork("nim_2p:c", A, 4))
+    run.play("c")
+    run.train("c")
+    run.queue.done(ops.RollBack("nim_2p:c", 4))
+    assert run.window(B, everything) == [1, 2, 3, 4, 5, 6]
+    assert run.window("nim_2p:c", everything) == [1, 2, 3, 4, 7, 8, 9]
+
+
+def test_a_rollback_excludes_no_games_that_another_training_has_played(run):
+    run.generations(1).queue.done(ops.SetGamesFrom(B, A))
+    run.train("b")
+    run.train("b")
+    run.generations(2)  # The second generation of a plays the files 5 and 6.
+    assert run.queue.done(ops.RollBack(B, 1))["excluded"] == []
+    run.queue.done(ops.RollBack(B, 2))
+    run.queue.done(ops.SetGamesFrom(B, ""))
+    run.play("b")
+    run.queue.done(ops.RollBack(B, 1))
+    assert run.window(B) == [5, 6]
+
+
+def test_a_fork_whose_games_are_no_longer_listed_keeps_their_totals(run):
+    run.generations(1).queue.done(ops.ImportGames(NIM, "a", bytes(32), items=((0, 2, 10, ((sha(2, 0), 9),) * 3),) * 4))
+    own = run.tables.datasets[A]
+    last = run.tables.game_pages[A, own.end_page - 1]
+    run.queue.done(ops.SealGames(A, own.born, 0, last.number, bytes(32), 0, 0, b""))
+    run.queue.done(ops.Fork(B, A, 1))
+    assert run.window(B) == []
+    run.queue.done(ops.SetGamesFrom("nim_2p:c", B))
+    run.queue.done(ops.SetGamesFrom("nim_2p:c", ""))
+    run.play("b")
+    assert (run.window(B), run.tables.datasets[B].totals[2], run.tables.datasets["nim_2p:c"].totals[2]) == ([3], 30, 20)
+
+
 def test_a_fork_copies_a_bounded_number_of_pages(run, monkeypatch):
     monkeypatch.setattr(branch, "WINDOW_FILES_MAX", 3)
     run.generations(8).queue.done(ops.Fork(B, A, 8))

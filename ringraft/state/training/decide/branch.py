@@ -22,7 +22,8 @@ from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger
 from ringraft.state.training.decide.promotion import promote_in
-from ringraft.state.training.exclusions import rules_of, up_to
+from ringraft.state.training.decide.rollback import rules_for_copy
+from ringraft.state.training.exclusions import up_to
 from ringraft.state.training.pages import items_of, with_item
 from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageRecord, GenerationRecord, TrainingTables
 
@@ -105,16 +106,20 @@ def _user_of(tables: TrainingTables, key: str, loop_id: str) -> str | None:
 
 
 def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: EntryContext) -> Records | Rejected:
-    """A new dataset with the games up to the end of a generation's window. It is empty if they are gone."""
+    """A new dataset with the games up to the end of a generation's window. It lists none if they are gone."""
     if key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return FULL
     source, own = games_of(tables, found.key), DatasetRecord(key, at.index)
     is_listed = datasets.unlisted(tables, source).items < found.position <= source.totals[0]
     if not is_listed or (found.span is not None and found.span[0] != source.born):
-        return {("dataset", key): own}
+        if found.span is None or not found.position:
+            return {("dataset", key): own}
+        # Trainers pace themselves by the totals, so those go on.
+        page = GamesPageRecord(key, 0, found.span[2], b"")
+        return {("dataset", key): replace(own, totals=page.before, end_page=1), ("games_page", (key, 0)): page}
     inherited = min(found.position, source.inherited) if source.key == found.key else found.position
     size = (tables.datasets.get(found.key) or source).window
-    rules = rules_of(tables, source.key)
+    rules = rules_for_copy(tables, source.key, found.number if source.key == found.key else None)
     return _copied(tables, source, replace(own, window=size, inherited=inherited), found.position, rules)
 
 
@@ -125,7 +130,7 @@ def _copied(
 
     It gets the newest ``WINDOW_FILES_MAX`` files, and its window if that reaches further back.
     """
-    last = next(datasets.pages_of(tables, source, end - 1, end), None)
+    last = next(datasets.pages_of(tables, source, end - 1, end + 1), None)
     if last is None:
         return {("dataset", own.key): own}
     newest = list(islice(items_of(last), end - last.before[0]))
@@ -139,7 +144,7 @@ def _copied(
     exclusions = with_rules(tables, own.key, up_to(rules, end))
     if isinstance(exclusions, Rejected):
         return exclusions
-    next_wall_ms = newest[-1].wall_ms + len(newest[-1].files)
+    next_wall_ms = newest[-1].wall_ms + len(newest[-1].files) if newest else 0
     own = replace(own, totals=totals[:], first_page=pages[-1].number, end_page=last.number + 1)
     records: Records = {("games_page", (own.key, page.number)): page for page in reversed(pages)}
     return records | exclusions | {("dataset", own.key): replace(own, next_wall_ms=next_wall_ms)}
@@ -158,7 +163,7 @@ def set_games_from(tables: TrainingTables, op: ops.SetGamesFrom, at: EntryContex
     else:
         source = games_of(tables, op.key)
         own = replace(own, games_from="", inherited=source.totals[0])
-        records = _copied(tables, source, own, source.totals[0], rules_of(tables, source.key))
+        records = _copied(tables, source, own, source.totals[0], rules_for_copy(tables, source.key))
     if isinstance(records, Rejected):
         return records
     event = ("GAMES_FROM_CHANGED", {"config": op.key, "games_from": op.source or None})

@@ -15,7 +15,7 @@ from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import SEPARATOR, key_of, source_of
 from ringraft.state.training.decide.choice import Choice
 from ringraft.state.training.decide.dataset import with_state
 from ringraft.state.training.decide.exclusion import with_rules
@@ -46,6 +46,8 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     target = generations.to_go_on_from(tables, op.key, op.to)
     if isinstance(target, Rejected):
         return target
+    if source_of(tables, op.key) != op.key:
+        op = replace(op, keeps_games=True)  # Its models have played none of its games.
     before, left = generations.ancestry_of(tables, op.key), generations.head(tables, op.key)
     after = _with_rollback(before, Rollback(op.to, before.newest, left, at.wall_ms, op.by, op.keeps_games), target)
     if len(after.rollbacks) > ROLLBACKS_MAX:
@@ -109,19 +111,39 @@ def _exclusions(
     rules, dataset = rules_of(tables, op.key), tables.datasets.get(op.key)
     if dataset is None:
         return rules
-    own = tuple(one for one in rules if one.why == WHY)
-    for last, first in zip((0, *(one[1] for one in after)), (*(one[0] for one in after), op.to + 1), strict=True):
-        own = including(own, Selection(generations=(last + 1, first - 1))) if last + 1 < first else own
+    own = _still_abandoned(rules, after, op.to)
     for first, last in () if op.keeps_games else (one for one in after if one not in before or one[0] > op.to):
         # Older games may have been copied from another experiment, whose generations have the same numbers.
         branch = generations.generation(tables, op.key, first - 1)
         is_placed = branch is not None and branch.span and branch.span[0] == dataset.born
-        selection = Selection(generations=(first, last), first=branch.position if branch and is_placed else 0)
+        position = max(dataset.inherited, branch.position if branch and is_placed else 0)
+        selection = Selection(generations=(first, last), first=position)
         if not any(one.selection == selection for one in own):
             own = including(own, Selection(generations=(first, last)))
             own = excluding(own, Exclusion(selection, at.wall_ms, op.by, WHY))
     kept = [one for one in rules if one.why != WHY or one in own]
     return (*kept, *(one for one in own if one not in kept))
+
+
+def _still_abandoned(rules: Sequence[Exclusion], abandoned: Ranges, to: int) -> tuple[Exclusion, ...]:
+    """The rules that rollbacks have made, without the generations that lead to ``to``."""
+    own = tuple(one for one in rules if one.why == WHY)
+    for last, first in zip((0, *(one[1] for one in abandoned)), (*(one[0] for one in abandoned), to + 1), strict=True):
+        own = including(own, Selection(generations=(last + 1, first - 1))) if last + 1 < first else own
+    return own
+
+
+def rules_for_copy(tables: TrainingTables, key: str, number: int | None = None) -> tuple[Exclusion, ...]:
+    """A dataset's rules for another that copies its games. That one's rollbacks do not lift them.
+
+    With ``number``, they are as after a rollback to that generation, so a fork of an abandoned one has its games.
+    """
+    rules, ancestry = rules_of(tables, key), generations.ancestry_of(tables, key)
+    own = tuple(one for one in rules if one.why == WHY)
+    if number is not None:
+        abandoned = abandoned_by((*ancestry.rollbacks, Rollback(number, ancestry.newest, number, 0)))
+        own = _still_abandoned(rules, abandoned, number)
+    return (*(one for one in rules if one.why != WHY), *(replace(one, why=f"{WHY} of {key}") for one in own))
 
 
 def _without_fresh_games(tables: TrainingTables, key: str) -> Records:
