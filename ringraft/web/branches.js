@@ -50,7 +50,11 @@ export function exclusionsCard({ excluded, exclusions = [] }) {
   if (!excluded?.items && exclusions.every((one) => one.is_distrust)) return null;
   return card(
     "Excluded games",
-    { id: "exclusions", flush: true, aside: h("small", `${plural(excluded.games, "game")} in ${plural(excluded.files, "file")}`) },
+    {
+      id: "exclusions",
+      flush: true,
+      aside: h("small", `${plural(excluded.games, "game")} in ${plural(excluded.files, "file")}`),
+    },
     table(
       "Exclusions",
       [
@@ -81,9 +85,18 @@ async function rollBack(config, to, title) {
   const plan = await post(path, { to, dry_run: true }, newKey());
   if (plan.status === "unchanged") return `The training already goes on from generation ${to}.`;
   const form = [
-    h("ul", { id: "effects" }, effects(plan).map((line) => h("li", line))),
+    h(
+      "ul",
+      { id: "effects" },
+      effects(plan).map((line) => h("li", line)),
+    ),
     plan.excluded.length > 0 &&
-      h("label.beside", { key: newKey() }, h("input", { id: "keep-games", type: "checkbox" }), "Keep the later models' games"),
+      h(
+        "label.beside",
+        { key: newKey() },
+        h("input", { id: "keep-games", type: "checkbox" }),
+        "Keep the later models' games",
+      ),
   ];
   const undo = `Nothing is deleted. A rollback to generation ${plan.previous_generation} undoes it.`;
   if (!(await confirm(`${title}?`, undo, "Roll back", form))) return null;
@@ -111,7 +124,7 @@ async function fork(config, generation, loop, title) {
   const name = document.getElementById("fork-name").value.trim();
   const started = await write("loop/start", { ...settings, name, from: `${config}@${generation}` });
   location.assign(href(["training", `${config.split(":")[0]}:${name}`]));
-  return [`${started.id} has started.`, ...started.warnings].join(" ");
+  return [`${started.id} has started.`, ...started.warnings.map((warning) => `Warning: ${warning}.`)].join(" ");
 }
 
 /** The buttons of a model that can be gone back to. `loop` is the training's newest. */
@@ -120,7 +133,9 @@ export function branchButtons(config, { generation, can_roll_back: isKept }, loo
   const button = (role, verb, title, act) =>
     roleButton(role, verb, () => reported(title, () => act(title)), { "aria-label": title, key: verb });
   return [
-    button("developer", "Roll back", `Roll back to generation ${generation}`, (title) => rollBack(config, generation, title)),
+    button("developer", "Roll back", `Roll back to generation ${generation}`, (title) =>
+      rollBack(config, generation, title),
+    ),
     button("submitter", "Fork", `Fork generation ${generation}`, (title) => fork(config, generation, loop, title)),
   ];
 }

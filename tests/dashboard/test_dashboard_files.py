@@ -58,6 +58,7 @@ def test_every_type_of_event_has_a_sentence() -> None:
     # These event types are built from parts at run time.
     emitted |= {f"SCHEDULE_{verb}" for verb in ("PAUSED", "RESUMED", "FIRED", "SKIPPED", "REFUSED")}
     emitted |= {f"CAMPAIGN_{verb}" for verb in ("PAUSED", "RESUMED", "CANCELLED")}
+    emitted |= {f"GAMES_{verb}" for verb in ("EXCLUDED", "INCLUDED")}
     described = set(re.findall(r"^  ([A-Z_]+): ", (WEB / "events.js").read_text("utf-8"), re.MULTILINE))
     assert described == emitted
 

@@ -163,7 +163,13 @@ export function view(loaded, { params }) {
       card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
     gauntlets.map((gauntlet) => gauntletCard(gauntlet, nameOf)),
     branchesCard(loaded.branches),
-    models.length > 0 && modelsCard(progress, nameOf, params, plans.find((plan) => plan.kind === "loop")),
+    models.length > 0 &&
+      modelsCard(
+        progress,
+        nameOf,
+        params,
+        plans.find((plan) => plan.kind === "loop"),
+      ),
     progress.baselines.length > 1 && baselinesCard(progress.baselines),
     runs,
   ];
