@@ -257,7 +257,7 @@ class Submission:
         fold: bool = False,
         later: bool = False,
     ) -> NewItem:
-        find = body.get
+        find, work_type = body.get, body["work_type"]
         config = find("config") or {}
         if fold and (not body.keys() <= self._item_fields or "config" not in body):
             config = self._merged_config(body, config)
@@ -266,7 +266,6 @@ class Submission:
         if find("strict"):
             found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
-        work_type = body["work_type"]
         if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
             priority = find("priority")
             return NewItem(
