@@ -5,13 +5,13 @@ from __future__ import annotations
 from ringraft.api.server import game_catalog
 from ringraft.api.server.route import Call
 from ringraft.api.training import variants
+from ringraft.api.training.variants import NAMES_SHOWN
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.state.records import DatasetRecord
 from ringraft.state.training import datasets
 from ringraft.state.training.datasets import SEPARATOR
 
-NAMES_SHOWN = 10
 NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
 _is_id = Checker(ID).accepts
 

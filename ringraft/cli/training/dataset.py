@@ -28,10 +28,10 @@ from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confir
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import exclusions
+from ringraft.cli.training.generations import named, with_name
 from ringraft.client.training import Datasets
 
 COUNT = click.IntRange(0, 1 << 40)
-with_name = click.option("--name", help="The experiment. Default: the game's own dataset.")
 
 
 @click.group()
@@ -57,12 +57,6 @@ Commands(Datasets, dataset).read(
 )
 
 
-def _named(game: str, name: str | None) -> str:
-    if not game.strip("."):
-        raise click.UsageError(f"{game!r} is not a game; `ringraft game list` shows the known ones")
-    return game if name is None else f"{game}:{name}"
-
-
 @dataset.command()
 @click.argument("game")
 @with_name
@@ -75,7 +69,7 @@ async def show(target: Target, game: str, name: str | None) -> None:
     Examples:
       ringraft dataset show hex8 --name baseline
     """
-    found = await Datasets(target.client).get(_named(game, name))
+    found = await Datasets(target.client).get(named(game, name))
     others = [] if found["items"] or wants_document() else await Datasets(target.client).all()
     names = [one["name"] for one in others if one["config"] == found["config"] and one["name"] and one["items"]]
     hint = f"the games of {found['config']} are in experiments; add --name with one of {', '.join(names[:10])}"
@@ -130,7 +124,7 @@ async def exclude(target: Target, game: str, name: str | None, **fields: Any) ->
     Examples:
       ringraft dataset exclude hex8 --generations 41-45 --dry-run
     """
-    done = await Datasets(target.client).exclude(_named(game, name), **exclusions.checked(fields))
+    done = await Datasets(target.client).exclude(named(game, name), **exclusions.checked(fields))
     render(done, *exclusions.lines(done))
 
 
@@ -148,7 +142,7 @@ async def include(target: Target, game: str, name: str | None, **fields: Any) ->
     Examples:
       ringraft dataset include hex8 --generations 41-42
     """
-    done = await Datasets(target.client).include(_named(game, name), **exclusions.checked(fields))
+    done = await Datasets(target.client).include(named(game, name), **exclusions.checked(fields))
     render(done, *exclusions.lines(done))
 
 
@@ -170,7 +164,7 @@ async def export(target: Target, game: str, to: Path, name: str | None) -> None:
     from ringraft.cli.training.dataset_export import export_to
 
     with local_files(), count_bar("files") as progress:
-        done = await export_to(target.client, _named(game, name), to, progress)
+        done = await export_to(target.client, named(game, name), to, progress)
     state = ", the trainer's state" if done["state"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired (data.retention_s)" if done["expired"] else ""
     excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
@@ -207,7 +201,7 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
     with local_files():
         source = read_source(**given)
     with local_files(), count_bar("items") as progress:
-        done = await upload(target.client, _named(game, name), source, progress, may_replace=replace, any_game=any_game)
+        done = await upload(target.client, named(game, name), source, progress, may_replace=replace, any_game=any_game)
     warn(done["warnings"])
     more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
@@ -231,6 +225,6 @@ async def delete(target: Target, game: str, name: str | None, yes: bool) -> None
     """
     if not yes:
         ask_confirmation(f"Forget the games and the trainer's state of {name or game}?")
-    done = await Datasets(target.client).delete(_named(game, name))
+    done = await Datasets(target.client).delete(named(game, name))
     warn(done.get("warnings", ()))
     render(done, f"{done['dataset']} is deleted")

@@ -11,7 +11,7 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, echo, plural, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Cell, Rows
+from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
 from ringraft.cli.training.agents import HASH_CHARS
 from ringraft.client.training import Models
 
@@ -64,7 +64,7 @@ def print_generations(found: Answer) -> None:
 @with_name
 @click.option("--to", required=True, type=click.IntRange(1, 1 << 40), metavar="N", help="The generation to go on from.")
 @click.option("--keep-games", is_flag=True, help="Do not exclude the games that later models played.")
-@click.option("--dry-run", is_flag=True, help="Only say what would change.")
+@DRY_RUN
 @cluster_command
 async def rollback(target: Target, game: str, name: str | None, to: int, keep_games: bool, dry_run: bool) -> None:
     """Take a training back to an earlier generation.
