@@ -137,18 +137,8 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
     async def serve(call: Call) -> Reply:
         return Reply(await text.get(call.node.clock), content_type=JSON_TYPE)
 
-    table.append(
-        Route(
-            "GET",
-            "/openapi.json",
-            serve,
-            (Role.READER,),
-            "Get the OpenAPI document",
-            "health",
-            [described],
-            is_local=True,
-        )
-    )
+    summary = "Get the OpenAPI document"
+    table.append(Route("GET", "/openapi.json", serve, (Role.READER,), summary, "health", [described], is_local=True))
     return table
 
 
