@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import hashlib
 import json
 import time
@@ -126,6 +127,7 @@ def main() -> None:
     parser.add_argument("--files", type=int, nargs="+", default=[5000, 500_000], help="sizes of the dataset")
     parser.add_argument("--json", action="store_true")
     options, dataset = parser.parse_args(), Dataset()
+    gc.disable()  # A node makes no full collection either (``ringraft.node.gc``).
     rows = [measure(dataset, files) for files in sorted(options.files)]
     if options.json:
         print(json.dumps(rows))

@@ -34,7 +34,7 @@ SECTIONS = {
         "game": ("training.game:game", "Create, check and register your own games."),
         "loop": ("training.loops:loop", "Run self-play, training and evaluation in a loop."),
         "model": ("training.models:model", "Show or change the best model of each game variant."),
-        "dataset": ("training.dataset:dataset", "Show, export and import the games that trainings use."),
+        "dataset": ("training.dataset:dataset", "Show, exclude, export and import training games."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
         "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
         "tournament": ("training.plans:tournament", "Play several agents against each other."),

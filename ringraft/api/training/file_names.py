@@ -41,8 +41,10 @@ async def resolve(
     name = given.rpartition("/")[2]
     if hashes := HASH.findall(given.lower() if len(given) == 64 else given.rpartition("/")[0]):
         return bytes.fromhex(hashes[-1]), "" if name == given else name
-    suspects = [one.sha256 for one in health_of(dataset).suspects if one.name == name]
-    rules = rules_of(call.node.replica.machine.tables, dataset.key)
+    tables = call.node.replica.machine.tables
+    trainers = (*(tables.datasets[key] for key in datasets.trainers_on(tables, dataset.key)), dataset)
+    suspects = [one.sha256 for each in trainers for one in health_of(each).suspects if one.name == name]
+    rules = rules_of(tables, dataset.key)
     is_including = call.request.path.endswith("/include")
     excluded = [one.selection.file for one in rules if one.file_name == name]
     # Names in ``{files_dir}`` are numbered anew for each window, so the newest use of a name is the one meant.

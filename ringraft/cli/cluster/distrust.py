@@ -22,10 +22,11 @@ from ringraft.client.nodes import Nodes
 @DRY_RUN
 @cluster_command
 async def distrust(target: Target, node_id: str, since: str | None, why: str | None, dry_run: bool) -> None:
-    """Give a worker no more items, and take its games and results out.
+    """Shut a worker out, with its games and results.
 
-    Its running items run again elsewhere, and the follow-ups that it added are cancelled. A rented machine is given
-    back. The models stay: the command names those that it had a part in, and the rollback that removes them.
+    It gets no more items, its running ones run again elsewhere, and the follow-ups that it added are cancelled. A
+    rented machine is given back. The models stay: the command names those that it had a part in, and the rollback that
+    removes them.
 
     \b
     Examples:
@@ -40,7 +41,7 @@ async def distrust(target: Target, node_id: str, since: str | None, why: str | N
 @DRY_RUN
 @cluster_command
 async def trust(target: Target, node_id: str, dry_run: bool) -> None:
-    """Give a worker items again, and bring its games and results back.
+    """Let a worker back in, with its games and results.
 
     \b
     Examples:

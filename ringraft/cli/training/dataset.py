@@ -36,7 +36,7 @@ COUNT = click.IntRange(0, 1 << 40)
 
 @click.group()
 def dataset() -> None:
-    """Show, exclude, export and import the games that trainings use.
+    """Show, exclude, export and import training games.
 
     GAME is a game, or a variant such as hex8_2p. Its loops and campaigns share one dataset, and each experiment has its
     own. The window is the newest part, which a training gets.
