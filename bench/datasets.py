@@ -105,6 +105,7 @@ def measure(dataset: Dataset, files: int) -> dict[str, float]:
     completion_us, machine = dataset.completion_us(), dataset.machine
     training = ops.Add(NewItem("training", b"\x80", class_key=VARIANT, window=(GAMES * WINDOW_FILES_MAX, 0, 0)))
     training_ms = cpu_s(lambda: dataset.apply(training)) * 1000
+    collection_ms = asyncio.run(collection_step_ms(machine))
     selections = {"node": Selection("cheap-7"), "file": Selection(file=bytes(32)), "all": Selection(version=1)}
     excluding = {name: dataset.excluding_ms(one, training) for name, one in selections.items()}
     chunks, restoring = list(machine.snapshot()), machine.restoring()
@@ -118,7 +119,7 @@ def measure(dataset: Dataset, files: int) -> dict[str, float]:
         "snapshot_mb": sum(map(len, chunks)) / 1e6,
         "snapshot_step_ms": longest_step_ms(machine.snapshot()),
         "restore_step_ms": longest_step_ms(step for chunk in chunks for step in restoring.take(chunk)),
-        "collection_step_ms": asyncio.run(collection_step_ms(machine)),
+        "collection_step_ms": collection_ms,
     }
 
 

@@ -25,6 +25,7 @@ TESTED_ELSEWHERE = {
     "docs/machines.md": "tests/integration/test_pool_providers.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/running-jobs.md": "tests/run/test_dev.py",
+    "docs/going-back.md": "tests/integration/test_rollback.py",
     "docs/secure.md": "tests/tls/test_secure_docs.py",
     "bin/ringraft node empty-log --data-dir data/n3": "tests/rescue/test_empty_log.py",
     "bin/ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",

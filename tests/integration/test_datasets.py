@@ -188,6 +188,13 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
     assert "included 2 games" in cli(toy, "dataset", "include", "packed", "--file", "games-2.gz").stderr
     said = cli(toy, "node", "distrust", "w1", "--since", "1h", "--dry-run").stderr
     assert "packed_2p: would exclude 2 games" in said and "generation 1 " in said
+    try:
+        answer(toy, "node", "distrust", "w1", "--why", "garbage")
+        toy.catch_up()
+        assert "distrusted: garbage" in cli(toy, "node", "list").stdout
+        eventually(lambda: "w1 is distrusted" in cli(toy, "status").stdout)
+    finally:
+        assert "packed_2p: included 2 games" in cli(toy, "node", "trust", "w1").stderr
 
 
 def items_of(cluster, key):

@@ -50,7 +50,8 @@ def _changed(
         return Rejected("invalid_field", f"the selection {fault}")
     if isinstance(records := with_rules(tables, op.key, rules), Rejected):
         return records
-    events = ((f"GAMES_{status.upper()}", {"dataset": op.key, "by": op.by}),) if records else ()
+    kind = "GAMES_EXCLUDED" if isinstance(op, ops.ExcludeGames) else "GAMES_INCLUDED"
+    events = ((kind, {"dataset": op.key, "by": op.by}),) if records else ()
     answer = Done({"status": status, "dataset": op.key})
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
