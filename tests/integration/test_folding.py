@@ -6,7 +6,7 @@ from tests.integration.loops import SECRET, SECURED, Loops
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
-BRIEF = ("--set", "queue.retention_s=0.5", "--set", "archive.fold_after_s=1")
+BRIEF = ("--set", "queue.retention_s=1", "--set", "archive.fold_after_s=1")
 
 
 @pytest.fixture

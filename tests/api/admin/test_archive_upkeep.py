@@ -94,6 +94,17 @@ async def test_old_games_of_a_loop_are_folded_and_still_counted(api):
     assert "24 older items were folded" in (await ok(api.get("/work/compare", params={"group": LOOP})))["notes"][0]
 
 
+async def test_folded_games_still_count_in_the_usage_of_machines(api):
+    node, made = api.node, items(api.node, range(30))
+    await node.archive.store([*map(row_of, made)], [], 1)
+    for _ in range(32):
+        await node.usage.sample()
+        node.clock.advance_ms(10_000)
+    assert (await node.usage.report(3600)).games == 24 * GAMES
+    await later(node, 2 * DAY_MS)
+    assert len(await listed(api)) == 3 and (await node.usage.report(3 * 86_400)).games == 24 * GAMES
+
+
 async def test_asking_for_a_folded_item_says_so_and_its_output_is_gone(api, tmp_path):
     made, output = items(api.node, range(10)), api.node.server.app[OUTPUT_SYNC]
     await api.node.archive.store([*map(row_of, made)], [], 1)
