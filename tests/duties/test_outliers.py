@@ -2,6 +2,7 @@
 
 import itertools
 import random
+from dataclasses import replace
 from types import SimpleNamespace
 
 import msgpack
@@ -140,3 +141,11 @@ def test_an_item_waits_for_another_worker_than_the_avoided_one_only_while_that_m
         for _ in range(2):
             queue.do(ops.Tick(), step_ms=30_000)
     assert [item["work_id"] for item in queue.claim("w1")] == ["i"]
+
+
+def test_avoided_workers_do_not_take_the_shapes_beyond_their_limit():
+    queue = workers("w1")
+    queue.done(ops.Configure(replace(LONG, shapes_max=12)))
+    queue.done(ops.AddBatch(tuple(new_item(avoided_nodes=(f"x{number}",)) for number in range(8))))
+    queue.done(ops.AddBatch(tuple(new_item(avoided_nodes=(f"y{number}",)) for number in range(40))))
+    assert 1 < len(queue.machine.tables.indexes.shapes) <= 12 and len(queue.claim("w1", 100)) == 48

@@ -109,7 +109,7 @@ commands.read(
 )  # fmt: skip
 commands.read(
     "workers", Ratings.workers, "List the workers whose match results do not count.\n\n"
-    "They are distrusted, or their results differ from the other workers'. `ringraft node trust` brings them back.",
+    "They are distrusted, or their results differ from the other workers'. 'ringraft node trust' brings them back.",
     Rows("set_aside", {"NODE": "node_id", "!REASON": "reason", "CAUSE": "cause",
                        "SINCE": lambda row: ago(row["since"]) or "always"},
          "all workers' results count"),

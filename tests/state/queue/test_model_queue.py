@@ -836,5 +836,5 @@ def test_the_strategies_cover_every_field_of_a_new_item() -> None:
         "on_dependency_failure", "not_before_wall_ms", "requirements", "target_node", "excluded_nodes",
         "unique_key", "group", "class_key", "strict", "gang_size", "gang_timeout_ms",
     }  # fmt: skip
-    tested_separately = {"game", "grace_ms", "experiment", "window", "span", "has_state", "left_out"}
+    tested_separately = {"game", "grace_ms", "experiment", "window", "span", "has_state", "left_out", "avoided_nodes"}
     assert {one.name for one in dataclasses.fields(NewItem)} == drawn | tested_separately
