@@ -127,7 +127,7 @@ class Meter:
 
 
 async def digests(ages: GameAges, directory: Path, end: int) -> list[VolumeRecord]:
-    found, size = [], VOLUME_PAGES_MAX * PAGE_FILES
+    found, size = list[VolumeRecord](), VOLUME_PAGES_MAX * PAGE_FILES
     for first in range(0, end, size):
         last, path = min(end, first + size), directory / str(first)
         await asyncio.to_thread(write_digest, path, await digest_of(pages_of(first, last)))

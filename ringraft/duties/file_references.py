@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from ringraft.data.file_set import FileSet
 from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
@@ -30,6 +31,7 @@ PAGE_ITEMS: Final = 32
 """Items that are read from the state at once."""
 ITEMS_AT_ONCE: Final = 1000
 """The same, where only trainings are looked at."""
+FILES_AT_ONCE: Final = 1000
 STAGE_TYPES: Final = frozenset({"selfplay", "training", "evaluation", "plan"})
 STAGE_INPUTS: Final = ("model", "candidate", "opponent", "files")
 """The fields of a game's item that name its inputs."""
@@ -65,11 +67,23 @@ class _Window(NamedTuple):
 NOTHING: Final = Reference(OTHER, "", ())
 
 
-async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
+async def referenced(tables: Tables, after_seq: int = -1) -> FileSet:
     """Return the hashes of all ``references``."""
-    found: set[str] = set()
+    found = FileSet()
     async for one in references(tables, after_seq):
-        found.update(one.files)
+        for first in range(0, len(one.files), FILES_AT_ONCE):
+            if first:
+                await asyncio.sleep(0)
+            found.update(one.files[first : first + FILES_AT_ONCE])
+    return found
+
+
+async def joined(found: FileSet, more: FileSet) -> FileSet:
+    """Add ``more`` to ``found`` in time slices, and return that."""
+    left = iter(more)
+    while some := list(islice(left, FILES_AT_ONCE)):
+        found.update(some)
+        await asyncio.sleep(0)
     return found
 
 

@@ -195,7 +195,7 @@ class FileReplicator(Duty):
         except (ArchiveBusy, ProposalError) as fault:
             log.info("cannot record the former best models yet action=keeper_waits fault=%s", fault)
 
-    async def references(self, after_seq: int = -1) -> set[str] | None:
+    async def references(self, after_seq: int = -1) -> Set[str] | None:
         """Return the referenced files, or None if nothing may be deleted now.
 
         Items up to ``after_seq`` are skipped. A full scan also updates ``retention``.

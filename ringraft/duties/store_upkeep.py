@@ -31,7 +31,7 @@ from ringraft.data.objects.trial import keeps_versions
 from ringraft.data.objects.writer import Writer
 from ringraft.data.store import IDLE_S
 from ringraft.duties.duty import PROPOSE_S, Duty, DutyContext
-from ringraft.duties.file_references import referenced
+from ringraft.duties.file_references import joined, referenced
 from ringraft.duties.file_replication import COLLECT_EVERY_S, FileReplicator
 from ringraft.duties.retention import Retention
 from ringraft.settings.tree import Settings
@@ -212,7 +212,7 @@ class StoreUpkeep(Duty):
             head = await anext(parts)
             # The scans are time-sliced, so the state changes during each. Together they cover the moment between them.
             after = await referenced(self._tables)
-            files = chain(before, (one for one in after if one not in before))
+            files = await joined(before, after)
             store.backup_uploaded_bytes += await backups.write_files(self._bucket, backup, files)
             del before, after, files
             await add(head)
