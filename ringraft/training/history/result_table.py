@@ -62,6 +62,8 @@ FILLED: Final = "game_results_filled"
 """The key in ``meta`` that says that the archived items have been read."""
 OLD_TABLES: Final = ("result", "result_bucket", "result_config")
 """Those of releases up to 0.3."""
+OLD_COMMAND_VERSION: Final = 7
+"""The newest items that release 0.3 can read. A body starts with its version."""
 DIGEST_MOD: Final = 1 << 256
 _JOINED: Final = "FROM game_result CROSS JOIN game_pairing ON game_pairing.id = pairing"
 _SELECT: Final = (
@@ -104,6 +106,9 @@ class ResultTable:
             if row.state == "COMPLETED" and row.work_type in WORK_TYPES
         ]
         add(connection, [result for result in found if result is not None])
+        if any(row.work_type in WORK_TYPES and row.body[0] > OLD_COMMAND_VERSION for row in rows):
+            # Keeps release 0.3 from crashing on this item in a rebuild, before it can say why it refuses to start.
+            connection.execute("INSERT OR IGNORE INTO meta VALUES ('results_version', 3)")
 
 
 def create(connection: sqlite3.Connection) -> None:
