@@ -118,8 +118,8 @@ def test_the_release_is_served_only_for_a_credential(cluster):
     for path in ("/release", f"/release/archives/{described['package']}"):
         get(path, "unknown").refused(401, "unauthenticated")
         assert get(path, token[:-9]).refused(403, "forbidden")["reason"] == "wrong"
-    whole, rest = (get(f"{path}?offset={offset}", token).headers["Content-Length"] for offset in (0, 1000))
-    assert int(rest) == int(whole) - 1000
+    whole, rest = (get(f"{path}?offset={offset}", token).raw for offset in (0, 1000))
+    assert rest == whole[1000:]
     get("/release/archives/cluster.json", token).refused(404, "not_found")
     assert cluster.tokens()[join_id(token)]["used"] == 0
 
