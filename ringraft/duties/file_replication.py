@@ -260,7 +260,7 @@ class FileReplicator(Duty):
         }
 
     def trainers(self) -> list[str]:
-        """Return the workers that can train, fastest first. GPU memory breaks ties."""
+        """Return the workers that can train: those that do, and then the fastest. GPU memory breaks ties."""
         tables = self._tables
         able = [
             node
@@ -269,6 +269,8 @@ class FileReplicator(Duty):
         ]
         speed = speeds(tables, TRAINING)
         able.sort(key=lambda node: (-speed[node.node_id.lower()], -vram_gb(node), node.node_id))
+        training = {dataset.trainer for dataset in tables.datasets.values()}
+        able.sort(key=lambda node: node.node_id.lower() not in training)
         return [node.node_id for node in able[:TRAINERS_MAX]]
 
     @property

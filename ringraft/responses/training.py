@@ -244,6 +244,8 @@ class PlayedItem(TypedDict):
 class DatasetItems(TypedDict):
     items: list[PlayedItem]
     next: int | None
+    trainer: str | None
+    """The worker that got the newest training, in lower case."""
 
 
 class Imported(TypedDict):

@@ -13,6 +13,7 @@ from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.notices import decide as notice
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.tables import Tables
+from ringraft.state.training import placement
 from ringraft.state.training.datasets import DATASETS_SINCE
 from ringraft.state.training.decide import campaign, cost, dataset, generation, loop
 from ringraft.state.training.generations import GENERATIONS_SINCE
@@ -43,6 +44,7 @@ FOLLOWERS = (
     Follower("receiver", notice.ends_of_loops, notice.follow_loop),
     Follower("campaign", ended_or_retried, campaign.follow, is_followed=True),
     Follower("", loop.by_loop, loop.follow, is_followed=True),
+    Follower("dataset", placement.placed, placement.follow, is_followed=True),
 )
 
 UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (

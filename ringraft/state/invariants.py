@@ -129,6 +129,7 @@ def check_retries(tables: Tables, item: Item) -> None:
     assert len(retries.failures) <= FAILURES_MAX, f"{name} remembers too many failures"
     allowed = {one[0] for one in retries.failures}.union(item.spec.new.avoided_nodes)
     assert set(retries.avoided) <= allowed, f"{name} avoids a worker that never failed it"
+    assert not retries.kept_for or not (item.is_leased or retries.avoided), f"{name} is still kept for a worker"
     assert sum(one[2] for one in retries.failures) <= item.attempt, f"{name} could get back more attempts than it used"
     most = GIVEN_BACK_MAX if item.spec.new.max_attempts > 1 else 0
     assert retries.given_back <= most, f"{name} got {retries.given_back} attempts back"

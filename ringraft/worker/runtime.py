@@ -174,7 +174,7 @@ class Worker:
         self, node_id: str, client: Cluster, batches: Batches, slots: int, spare_bytes: int, is_voter: bool
     ) -> Services:
         config, root = self._config, self._staging.root
-        windows, shared_inputs = Windows(self._staging, client), SharedInputs(self._staging.files)
+        windows, shared_inputs = Windows(self._staging, client, node_id), SharedInputs(self._staging.files)
         cache = Cache(
             self._staging.files,
             limit_bytes=None if config.cache_gb is None else int(config.cache_gb * resources.GIB),

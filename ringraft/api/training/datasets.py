@@ -171,6 +171,7 @@ async def items(call: Call) -> DatasetItems:
     if call.query.get("born", dataset.born) != dataset.born:
         raise Problem("not_found", f"the dataset {dataset.key} that had this window was deleted")
     rows: list[PlayedItem] = []
+    trainer = dataset_of(call).trainer or None
     files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
     first, end = call.query.get("first", 0), call.query.get("end", dataset.totals[0])
     older = await older_games.pages_from(call, dataset, first) if first < end else []
@@ -179,17 +180,17 @@ async def items(call: Call) -> DatasetItems:
         older = older[max(0, bisect_right(older, first, key=lambda page: page.before[0]) - 1) :]
     for count, page in enumerate(older or datasets.pages_of(tables, dataset, first, end)):
         if count >= PAGES_MAX:
-            return {"items": rows, "next": page.before[0]}
+            return {"items": rows, "next": page.before[0], "trainer": trainer}
         flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
         for number, one in enumerate(items_of(page) if wants_excluded or not flags or 0 in flags else ()):
             position, is_excluded = page.before[0] + number, bool(flags and flags[number])
             if first <= position < end and (wants_excluded or not is_excluded):
                 if max(files, len(rows)) >= PAGE_FILES:
-                    return {"items": rows, "next": position}
+                    return {"items": rows, "next": position, "trainer": trainer}
                 rows.append(_item_view(position, one, is_excluded=is_excluded))
                 files += len(one.files)
     following = older[-1].before[0] + len(rows_of(older[-1])) if older else end
-    return {"items": rows, "next": following if following < end else None}
+    return {"items": rows, "next": following if following < end else None, "trainer": trainer}
 
 
 def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:

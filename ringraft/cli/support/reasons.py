@@ -33,6 +33,7 @@ WORKER_STATES = {
     "out_of_service": "the worker is out of service for this work type; see ringraft node list",
     "failed_it": "the item failed on this worker, and waits for another",
     "avoided": "the item avoids this worker, and waits for another",
+    "kept": "the item is kept for another worker",
     "leases": "the worker holds as many leases as one node may",
     "node_limit": "the worker has reached its limit for this work type",
     "gang": "the worker is reserved for a gang",

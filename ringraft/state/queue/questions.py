@@ -24,7 +24,10 @@ class ItemMaker(Protocol):
         """The created items, still PENDING, by id and oldest first."""
 
     def join(self, queues: dict[ClassKey, Any]) -> Iterable[tuple[ClassKey, Any]]:
-        """Add what it could create to each class's ready items, as ``FairQueue`` asks."""
+        """Add what it could create to each class's ready items, as ``FairQueue`` asks.
+
+        It may create items for other nodes at once.
+        """
 
     def records(self) -> Mapping[RecordId, Any]:
         """The records that the created items change."""

@@ -123,6 +123,8 @@ class Retries:
     """The releases in a row without progress, and the run time that they have lost."""
     resume_point: Annotated[bytes, Since(8)] = b""
     """``restarts.resume_point`` at the newest release."""
+    kept_for: Annotated[str, Since(8)] = ""
+    """The only worker that gets the item for now (``scheduling.kept``). It has the same timer as ``avoided``."""
 
 
 @record
@@ -163,8 +165,9 @@ class ItemSpec:
         if new.has_state:
             needs = with_state(needs, new.experiment)
         excluded = new.excluded_nodes if spec.retries is None else new.excluded_nodes + spec.retries.avoided
+        target = new.target_node if spec.retries is None else spec.retries.kept_for or new.target_node
         spec.shape = shape = _shape_key(
-            new.work_type, new.class_key, needs, new.target_node, excluded, new.gang_size, spec.submitter
+            new.work_type, new.class_key, needs, target, excluded, new.gang_size, spec.submitter
         )
         # Equal values, shared between items: a million copies would take 200 MiB.
         new.work_type, new.class_key, spec.submitter = shape[0], shape[1], shape[6]
@@ -347,7 +350,7 @@ class Item(Compact, frozen=True):
             return min(grant.expires_log_ms, grant.started_log_ms + timeout_ms)
         if self.end is not None:
             return self.end.retire_log_ms
-        if (retries := self.spec.retries) is not None and retries.avoided and self.is_ready:
+        if (retries := self.spec.retries) is not None and (retries.avoided or retries.kept_for) and self.is_ready:
             return retries.check_log_ms
         return self.wake_log_ms
 

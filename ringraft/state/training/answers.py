@@ -9,6 +9,7 @@ from ringraft.state.model import NewItem
 from ringraft.state.queue.commands import Claim, Complete
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import Item, ShapeKey
+from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaigns import CampaignItemFactory, could_create_campaign_item
@@ -47,7 +48,7 @@ class Answers(TrainingTables):
         return with_game(self, new) if self.games else new
 
     def bound_late(self, item: Item) -> Item:
-        item = with_late_game(self, item)
+        item = with_late_game(self, freed(item))
         return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:

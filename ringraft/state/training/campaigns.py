@@ -44,6 +44,7 @@ from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import generations, loops
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, source_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
+from ringraft.state.training.placement import trainer_for
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, ConfigRecord, TallyRecord, TrainingTables
 
 CAMPAIGN_FIXES_SINCE = 5
@@ -158,7 +159,9 @@ def _has_urgent_work(tables: TrainingTables, work_types: tuple[str, ...] | None,
     for campaign in productive_campaigns(tables):
         order = campaign.order
         if order.loop and order.games is not None and (work_types is None or order.work_type in work_types):
-            shapes += [] if _avoids(tables, order, spare.node_id) else [shape_of(tables, order)]
+            shape = shape_of(tables, order)
+            shape = (*shape[:3], trainer_for(tables, key_of(order), shape), *shape[4:])
+            shapes += [] if _avoids(tables, order, spare.node_id) else [shape]
     return any(
         spare.fits(shape) or _makes_room(tables, shape) == spare.node_id
         for shape in shapes
@@ -231,13 +234,23 @@ def _able_campaigns(
                 yield campaign
 
 
+def _awaiting_trainer(tables: TrainingTables, spare: FreeCapacity) -> Iterator[CampaignRecord]:
+    """The campaigns whose training is due, and is for a worker that cannot get it in this claim."""
+    for campaign in productive_campaigns(tables) if tables.indexes.rules else ():
+        order = campaign.order
+        if order.games is not None and state_holder(tables, shape := shape_of(tables, order)) is None:
+            trainer = trainer_for(tables, key_of(order), shape)
+            if trainer is not None and (trainer != spare.node_id or not spare.fits(shape)):
+                yield campaign
+
+
 def could_create_campaign_item(tables: TrainingTables, op: Claim, spare: FreeCapacity) -> bool:
     """Whether any campaign would create an item for this claim."""
     if not tables.campaigns or len(tables.items) >= tables.limits.items_max:
         return False
     if tables.held and tables.version < CAMPAIGN_FIXES_SINCE:
         return False
-    return any(
+    return any(_awaiting_trainer(tables, spare)) or any(
         units_wanted(tables, campaign, tables.tallies[name]) != 0
         for campaign in open_campaigns(tables, op.work_types, spare)
         if has_shape(tables, campaign.order) and (name := campaign.campaign_id.lower())
@@ -324,10 +337,15 @@ class CampaignItemFactory:
         """Combine each queue of ready items with the campaigns of the same work type and variant.
 
         Throttled campaigns create items only if the node would otherwise get nothing. A loop's training is exempt.
+        A training for another worker is created now, and waits in the queue.
         """
         is_held = bool(self._tables.held and (queues or not self._has_fixes))
         if is_held and not self._tables.loops:
             return queues.items()
+        # The campaigns' order differs after a restore.
+        for campaign in sorted(_awaiting_trainer(self._tables, self._spare), key=lambda one: one.born):
+            if (not is_held or campaign.order.loop) and self.units(campaign):
+                self._create(campaign)
         campaigns: dict[ClassKey, list[CampaignRecord]] = {}
         for campaign in open_campaigns(self._tables, self._op.work_types, self._spare):
             order = campaign.order
@@ -389,7 +407,12 @@ class CampaignItemFactory:
         return max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
 
     def make(self, campaign: CampaignRecord) -> str:
-        """Create the campaign's next item and return its id."""
+        """Create the campaign's next item for the claiming node, and return its id."""
+        spec = self._create(campaign)
+        self._spare.take(spec.shape)
+        return spec.id
+
+    def _create(self, campaign: CampaignRecord) -> ItemSpec:
         at, order, units = self._at, campaign.order, self.units(campaign)
         name = campaign.campaign_id.lower()
         tally = self._tally(name)
@@ -413,7 +436,6 @@ class CampaignItemFactory:
         work_id = self._name(campaign, tally.minted)
         spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units))
         self.items[spec.id] = Item(spec, WorkState.PENDING)
-        self._spare.take(spec.shape)
         self._new_shapes.add(spec.shape)
         self.tallies[name] = replace(
             tally,
@@ -424,7 +446,7 @@ class CampaignItemFactory:
             taken=tally.fresh if self._has_fixes else 0,
             minted_log_ms=at.log_ms,
         )
-        return spec.id
+        return spec
 
     def _name(self, campaign: CampaignRecord, number: int) -> str:
         base = name = f"c{campaign.born:x}-{number:x}"

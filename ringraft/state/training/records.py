@@ -361,6 +361,8 @@ class DatasetRecord(Stored):
     """The key of the dataset whose games its trainings get. It then has none of its own."""
     inherited: Annotated[int, Since(8)] = 0
     """The items before this position came through ``games_from``. Their origins have the other's generations."""
+    trainer: Annotated[str, Since(8)] = ""
+    """The worker (lower-case id) that was granted its newest training."""
 
 
 @stored("volume", key=lambda one: (one.key, one.number), since=8)

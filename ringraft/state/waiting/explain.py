@@ -59,7 +59,7 @@ NAMES_SHOWN = 3
 """The most nodes or classes that a message names. It gives a count of the rest."""
 
 DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
-STATE_TAKEN = "trainer_state"
+STATE_TAKEN, KEPT = "trainer_state", "kept"
 OUT_OF_SERVICE, FAILED_IT, AVOIDED = "out_of_service", "failed_it", "avoided"
 TEMPORARY = frozenset({OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
@@ -213,6 +213,9 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     if one.state is WorkState.BLOCKED:
         yield from _dependency_reasons(tables, one)
     of_workers = list(_worker_reasons(tables, one, rejections, unhealthy))
+    if one.is_ready and (retries := one.spec.retries) is not None and retries.kept_for:
+        message = f"it is kept for {retries.kept_for}, which gets it before other work"
+        of_workers = [("WorkersBusy", f"{message}; to move it to another worker now, drain that one")]
     if (holder := state_holder(tables, one.spec.shape)) is not None:
         message = f"it waits for the trainer's state, which {tables.items[holder].spec.work_id} has"
         yield "DependencyWait", f"{message}: trainings that share a state run one at a time"
@@ -499,6 +502,8 @@ def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[
     avoided = () if one.spec.retries is None else one.spec.retries.avoided
     asked = one.spec.new.avoided_nodes
     codes |= {name: AVOIDED if name.lower() in asked else FAILED_IT for name in codes if name.lower() in avoided}
+    if one.spec.retries is not None and one.spec.retries.kept_for:
+        codes |= {name: KEPT for name, code in codes.items() if code == "target_node"}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
 
 

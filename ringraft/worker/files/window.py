@@ -41,7 +41,7 @@ WINDOWS_KEPT: Final = 4
 UNUSED_S: Final = 7 * 86_400.0
 """The copy of a dataset is deleted after this long without a training."""
 FOLLOWED_S: Final = 6 * 3600.0
-"""For this long after a training, the dataset's new games are fetched as they appear."""
+"""For this long after a training, the dataset's new games are fetched as they appear, unless another worker trains."""
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
@@ -53,7 +53,8 @@ Files = Sequence[tuple[str, int]]
 class Windows:
     """Provides each training with its window."""
 
-    def __init__(self, staging: Staging, cluster: Cluster) -> None:
+    def __init__(self, staging: Staging, cluster: Cluster, node_id: str) -> None:
+        self._node_id = node_id.lower()
         self._staging = staging
         self._cluster = cluster
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -123,6 +124,8 @@ class Windows:
         except ApiError as error:
             if error.status != 404:
                 raise
+            page, until_s = {"items": [], "next": None}, 0.0
+        if page.get("trainer") not in (None, self._node_id):
             page, until_s = {"items": [], "next": None}, 0.0
         await self._staging.try_fetch([file["sha256"] for item in page["items"] for file in item["files"]])
         if self._followed[key] is known:

@@ -24,7 +24,8 @@ class Trainer:
     def __init__(self, root):
         self.root, self.items, self.fetched = root, [], []
         self.remote, self.files = Store(root / "remote", free_bytes_min=0), Files(Store(root / "own", free_bytes_min=0))
-        self.windows = window.Windows(Staging(self.files, self), self)
+        self.windows = window.Windows(Staging(self.files, self), self, "W1")
+        self.trainer = "w1"
 
     def play(self, content, name="games.bin"):
         sha256 = self.remote.put([content], len(content), name, FileName(name)).sha256
@@ -33,7 +34,8 @@ class Trainer:
 
     async def get(self, path, params):
         first, end = int(params["first"]), int(params.get("end", len(self.items)))
-        return {"items": self.items[first : min(end, first + 2)], "next": first + 2 if first + 2 < end else None}
+        page = {"items": self.items[first : min(end, first + 2)], "next": first + 2 if first + 2 < end else None}
+        return page | {"trainer": self.trainer}
 
     async def fetch(self, sha256):
         self.fetched.append(sha256)
@@ -135,3 +137,14 @@ async def test_a_trainer_fetches_new_games_before_its_next_training(trainer):
     await until(lambda: all(map(trainer.files.store.has, later)))
     prefetching.cancel()
     assert sorted(trainer.fetched[1:]) == sorted(later)
+
+
+async def test_a_former_trainer_fetches_no_more_games(trainer):
+    first = trainer.play(b"first")
+    await trainer.stage(0, 1)
+    trainer.play(b"later")
+    trainer.trainer = "w2"
+    prefetching = asyncio.create_task(trainer.windows.prefetch(0.001))
+    await until(lambda: not trainer.windows._followed)
+    prefetching.cancel()
+    assert trainer.fetched == [first]

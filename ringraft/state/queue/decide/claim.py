@@ -24,6 +24,7 @@ from ringraft.state.queue.scheduling.gang import (
     member_with,
     size_of,
 )
+from ringraft.state.queue.scheduling.kept import narrowed
 from ringraft.state.queue.scheduling.offers import offer_fault
 from ringraft.state.queue.scheduling.policy import (
     DRAINING,
@@ -68,11 +69,20 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
         )
         if decision is not None:
             return decision
+    return _grant(tables, narrowed(tables, op, spare) if tables.indexes.kept else op, spare, count, lease_ms, at)
+
+
+def _grant(
+    tables: QueueTables, op: ops.Claim, spare: FreeCapacity, count: int, lease_ms: int, at: EntryContext
+) -> Decision | Rejected:
+    """Grant up to ``count`` items in fair-share order."""
     maker = tables.item_maker(op, at, spare)
     made, join = (NOTHING, dict.items) if maker is None else (maker.items, maker.join)
     turns = FairQueue(tables, op.work_types, spare, join, lambda shape: gang_may_take_turn(tables, shape))
+    # What has been made before the first turn is for other nodes, and stays PENDING.
+    pending = dict(made) if made else NOTHING
     items: dict[str, Item | None] = {}
-    events: list[PendingEvent] = []
+    events: list[PendingEvent] = [("WORK_ADDED", item_event_data(one.spec)) for one in made.values()] if made else []
     # The fair queue counts an item against ``spare`` before the item has a token. A shared GPU's id needs the token, so
     # the grants are counted again in ``granted``.
     granted: FreeCapacity | None = None
@@ -97,15 +107,17 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
             events.append(("WORK_ADDED", item_event_data(item.spec)))
         events.append(("WORK_CLAIMED", lease_event_data(item.spec, grant)))
     if not items:
+        answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room_for(tables, op.node_id))})
+        if pending and maker is not None:
+            return Decision(answer, {**pending}, events, added=len(pending), records=maker.records())
         decision = _offer_when_idle(tables, op, spare, lease_ms, at) if count > 0 else None
-        answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)})
         return decision or Decision(answer, nodes=postpone_expiry(tables, spare.node_id, at))
     claimed = [item.spec.work_id for item in items.values() if item is not None]
     tokens = list(range(first_token, first_token + len(items)))
     leases = tuple(zip(items, tokens, strict=True))
     return Decision(
         Done({"claimed": claimed, "tokens": tokens, "reasons": {}}),
-        items,
+        {**pending, **items} if pending else items,
         events,
         turns.classes(),
         nodes=postpone_expiry(tables, spare.node_id, at),
@@ -113,7 +125,7 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
         grants=len(items),
         clock=turns.clock(),
         records={**turns.submitters(), **(maker.records() if maker else {}), **gang.withdraw(tables, spare.node_id)},
-        key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + limits.key_grace_ms, leases=leases),
+        key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, leases=leases),
     )
 
 
@@ -222,6 +234,7 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
         may_join = not has_offered(found[0], spare.node_id) or is_complete(tables, found[0], spare)
         if is_binding(tables, found[1].spec.shape):
             return may_join
+    op = narrowed(tables, op, spare) if tables.indexes.kept else op
     return (
         may_join
         or tables.could_make_item(op, spare)

@@ -23,6 +23,7 @@ from ringraft.state.queue.decide.item import (
 from ringraft.state.queue.decide.workers import RETIRES_SINCE
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import AgendaRecord, Grant, Item, KeyId, KeyRecord
+from ringraft.state.queue.scheduling import kept
 from ringraft.state.queue.scheduling.gang import member_with
 from ringraft.state.queue.tables import QueueTables
 
@@ -62,12 +63,14 @@ def is_any_due(tables: QueueTables, at: EntryContext) -> bool:
 
 
 def item_due(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
-    """Fire an item's timer: lease expiry, timeout, end of a back-off, check of avoided workers, or retirement."""
+    """Fire an item's timer: lease expiry, timeout, end of a back-off, check of its workers, or retirement."""
     item = tables.items[work_id]
     if item.is_leased:
         return _end_overdue_lease(tables, item, at)
     if item.end is not None:
         return _retire(tables, item)
+    if item.is_ready and item.spec.retries is not None and item.spec.retries.kept_for:
+        return Decision(Done({}), {work_id: kept.checked(tables, item, at.log_ms)})
     if item.is_ready:
         return Decision(Done({}), {work_id: retries.checked(tables, item, at)})
     return _wake(item, at)

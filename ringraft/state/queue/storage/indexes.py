@@ -147,6 +147,8 @@ class Indexes:
         """lower-case node id -> the ``seq`` of each live item that it added, by id."""
         self.restarted: dict[str, None] = {}
         """The ids of the live items that were released ``RESTARTS_WARNED`` times in a row without progress."""
+        self.kept: dict[str, dict[str, None]] = {}
+        """lower-case node id -> the ids of the live items that are kept for it."""
         self.kept_classes: dict[ClassKey, int] = {}
         """class -> number of campaigns that keep its fair-share record while it has no items."""
         self.rules: dict[str, dict[str, None]] = {}
@@ -301,6 +303,8 @@ class Indexes:
             self.deciding_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         if spec.retries is not None and spec.retries.restarts >= RESTARTS_WARNED:
             self.restarted[spec.id] = None
+        if spec.retries is not None and spec.retries.kept_for:
+            self.kept.setdefault(spec.retries.kept_for, {})[spec.id] = None
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
@@ -340,6 +344,10 @@ class Indexes:
                 del self.deciding_items[key]
         if spec.retries is not None:
             self.restarted.pop(spec.id, None)
+            if node_id := spec.retries.kept_for:
+                del self.kept[node_id][spec.id]
+                if not self.kept[node_id]:
+                    del self.kept[node_id]
         for name in spec.dependencies:
             waiting = self.dependents[name]
             del waiting[bisect_left(waiting, (spec.seq, spec.id))]

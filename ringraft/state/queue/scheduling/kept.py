@@ -1,0 +1,82 @@
+"""Items that are kept for one worker for a while, such as a training for the machine that has its games.
+
+The worker is the target in the item's shape, so other workers' claims pay nothing for the rule. The worker itself gets
+no other kind of work first. A timer frees the item when the worker is not going to take it soon.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ringraft.state.queue.commands import Claim
+from ringraft.state.queue.records import Item, Retries, ShapeKey, class_of_shape
+from ringraft.state.queue.scheduling.policy import (
+    FreeCapacity,
+    has_room,
+    is_drained,
+    limit_of,
+    offered_classes,
+    worker_refused_because,
+)
+from ringraft.state.queue.tables import QueueTables
+
+CHECK_MS = 5_000
+"""How often a kept item checks whether its worker is still worth waiting for."""
+IDLE_CHECKS_MAX = 6
+"""A worker that has no brief work to finish at this many checks in a row is not going to claim the item soon."""
+WAIT_MS_MAX = 1_800_000
+"""The longest wait for a busy worker. That is three times as long as a campaign's item takes by default."""
+
+
+def is_well(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
+    """Whether a worker (lower-case id) is up, may run such an item, and has not failed its last one of that type."""
+    node = tables.nodes.get(node_id)
+    if node is None or not node.is_worker or not node.is_up or is_drained(tables, node_id):
+        return False
+    if (node_id, shape[0]) in tables.worker_faults or limit_of(tables, node_id, shape[0]) == 0:
+        return False
+    return worker_refused_because(tables, shape, node) is None
+
+
+def kept(item: Item, node_id: str, log_ms: int) -> Item:
+    """Keep a ready item for a worker (lower-case id). It must be an item of a variant, and avoid no workers."""
+    known = item.spec.retries or Retries()
+    timed = replace(known, kept_for=node_id, since_log_ms=log_ms, check_log_ms=log_ms + CHECK_MS, idle_checks=0)
+    return item._replace(spec=replace(item.spec, retries=timed))
+
+
+def freed(item: Item) -> Item:
+    """The item for any worker."""
+    known = item.spec.retries
+    if known is None or not known.kept_for:
+        return item
+    rest = replace(known, kept_for="", since_log_ms=0, check_log_ms=0, idle_checks=0)
+    return item._replace(spec=replace(item.spec, retries=None if rest == Retries() else rest))
+
+
+def checked(tables: QueueTables, item: Item, log_ms: int) -> Item:
+    """Fire the timer of a kept item. A variant's items of other types are brief; any other may run for days."""
+    known, shape = item.spec.retries, item.spec.shape
+    assert known is not None
+    held = [tables.items[name].spec.shape for name in tables.indexes.leases.get(known.kept_for, ())]
+    is_finishing = bool(held) and all(other[1] and other[0] != shape[0] for other in held)
+    idle_checks = 0 if is_finishing else known.idle_checks + 1
+    is_overdue = idle_checks >= IDLE_CHECKS_MAX or log_ms - known.since_log_ms >= WAIT_MS_MAX
+    if is_overdue or not is_well(tables, shape, known.kept_for):
+        return freed(item)
+    timed = replace(known, check_log_ms=log_ms + CHECK_MS, idle_checks=idle_checks)
+    return item._replace(spec=replace(item.spec, retries=timed))
+
+
+def narrowed(tables: QueueTables, op: Claim, spare: FreeCapacity) -> Claim:
+    """The claim for only the work types of what is kept for its node. So the node also makes room for a large item."""
+    items = (tables.items[name] for name in tables.indexes.kept.get(spare.node_id, ()))
+    if not (shapes := [item.spec.shape for item in items if item.is_ready]):
+        return op
+    offered = {key for key, _ in offered_classes(tables, op.work_types) if has_room(tables, spare.node_id, key[0])}
+    work_types = {
+        shape[0]
+        for shape in shapes
+        if class_of_shape(shape) in offered and spare.refuses(shape) is None and tables.state_holder(shape) is None
+    }
+    return replace(op, work_types=tuple(sorted(work_types))) if work_types else op
