@@ -15,6 +15,7 @@ from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed, Transfers
+from ringraft.state.commands import OpenVolume
 from ringraft.state.model import Sums
 from ringraft.state.records import GamesPageRecord, VolumeRecord
 
@@ -30,9 +31,11 @@ class VolumeFault(Exception):
 
 
 def packed(pages: Sequence[GamesPageRecord]) -> bytes:
-    return MAGIC + zlib.compress(
-        msgspec.msgpack.encode([(one.number, one.before, one.items, one.origins) for one in pages])
-    )
+    return MAGIC + zlib.compress(msgspec.msgpack.encode(_fields(pages)))
+
+
+def _fields(pages: Sequence[GamesPageRecord]) -> tuple[tuple[int, Sums, bytes, bytes], ...]:
+    return tuple((one.number, one.before, one.items, one.origins) for one in pages)
 
 
 def unpacked(volume: VolumeRecord, content: bytes) -> list[GamesPageRecord]:
@@ -63,6 +66,9 @@ class VolumeFiles:
         except (VolumeFault, StoreFault, TransferFailed, StoreError, OSError) as fault:
             which = f"the items of {volume.key} from position {volume.before[0]} to {volume.after[0]}"
             raise VolumeFault(f"{which} cannot be read: {fault}") from None
+
+    async def opening(self, volume: VolumeRecord) -> OpenVolume:
+        return OpenVolume(volume.key, volume.number, volume.sha256, _fields(await self.read(volume)))
 
     async def _content(self, sha256: str) -> bytes:
         if not await self._files.has(sha256):

@@ -151,8 +151,12 @@ async def needed_from(tables: Tables, key: str) -> int:
         await asyncio.sleep(0)
     if (dataset := tables.datasets.get(key)) is None:
         return 0
-    sizes = _sizes(tables, dataset) | {datasets.default_size(tables)}
-    return min([*firsts, *(datasets.window_start(tables, dataset, size).items for size in sizes)])
+    return min([*firsts, *(datasets.window_start(tables, dataset, one).items for one in next_sizes(tables, dataset))])
+
+
+def next_sizes(tables: Tables, dataset: DatasetRecord) -> list[WindowSize]:
+    """The window sizes that a dataset's next trainings may have."""
+    return sorted(_sizes(tables, dataset) | {datasets.default_size(tables)})
 
 
 def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Iterator[Reference]:

@@ -16,7 +16,7 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.transfer import Transfers
 from ringraft.data.volumes import VolumeFiles
-from ringraft.duties import sealer
+from ringraft.duties import opener, sealer
 from ringraft.duties.store_upkeep import ROUND_S, TASK_S, StoreUpkeep
 from ringraft.node.voter import Voter
 from ringraft.rescue.live import Backups
@@ -53,8 +53,10 @@ def start_sealer(
     voter: Voter, transfers: Transfers, store: ObjectStore | None, settings: Settings, loops: Loops
 ) -> None:
     directory = settings.node.data_dir.absolute() / DIGESTS_DIRECTORY
-    duty = sealer.Sealer(voter.duty_context, VolumeFiles(transfers, store), voter.replicator, settings.data, directory)
+    volumes = VolumeFiles(transfers, store)
+    duty = sealer.Sealer(voter.duty_context, volumes, voter.replicator, settings.data, directory)
     loops.every("sealer", settings.data.sync_s, duty.run, deadline_s=sealer.DEADLINE_S)
+    loops.every("opener", opener.EVERY_S, opener.Opener(voter.duty_context, volumes).run, deadline_s=sealer.DEADLINE_S)
 
 
 def start_store(

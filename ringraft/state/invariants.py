@@ -282,6 +282,7 @@ def check_generations(tables: Tables) -> None:
 def check_datasets(tables: Tables) -> None:
     """Check each dataset's totals and times against its pages."""
     numbers = {(key, number) for key, one in tables.datasets.items() for number in range(one.first_page, one.end_page)}
+    numbers |= {(key, n) for key, one in tables.datasets.items() for each in one.opened for n in range(*each[1:3])}
     assert numbers == tables.game_pages.keys(), "datasets and their pages do not match"
     assert tables.exclusions.keys() <= tables.datasets.keys(), "there are exclusions without a dataset"
     assert tables.distrusts.keys().isdisjoint(tables.indexes.leases), "a distrusted node holds a lease"
@@ -295,7 +296,7 @@ def check_datasets(tables: Tables) -> None:
             assert list(rules.selections) == own + distrusted(tables), f"the filter of {key} has other rules"
         starts = [Totals(*tables.game_pages[key, n].before) for n in range(dataset.first_page, dataset.end_page)]
         totals, next_ms, seen = starts[0] if starts else Totals(), 0, set()
-        for position, one in listed(tables, dataset, 0, dataset.totals[0]):
+        for position, one in listed(tables, dataset, totals.items, dataset.totals[0]):
             assert position == totals.items and one.wall_ms >= next_ms, f"item {position} of {key} is out of order"
             seen.add(totals)
             totals, next_ms = totals.plus(one), one.wall_ms + len(one.files)

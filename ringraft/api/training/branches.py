@@ -9,6 +9,7 @@ from ringraft.api.server import model_names
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
+from ringraft.api.training.older_games import open_volumes
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import shown
 from ringraft.state.commands import Fork, SetGamesFrom
@@ -45,6 +46,15 @@ def fork_of(call: Call, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]
     return Fork(key, parent, number, source_of(tables, key, config)), model
 
 
+async def commit_fork(call: Call, op: Fork) -> None:
+    """Fork, with the games of the generation's window also if they are sealed. Raises what ``commit`` raises."""
+    tables = call.node.replica.machine.tables
+    found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
+    if found is not None and not op.games_from and (found.span is None or found.span[0] == source.born):
+        await open_volumes(call, source, found.span[1][0] if found.span else found.position - 1, found.position)
+    await commit(call, Command(op))
+
+
 async def set_source(call: Call, key: str, loop_id: str, config: Mapping[str, Any]) -> None:
     """Make the dataset take its games from where the loop's config says. Raises what ``commit`` raises."""
     tables = call.node.replica.machine.tables
@@ -65,5 +75,5 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
             f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults unless you give them"
         )
     if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals[0]:
-        found.append(f"the games of {config['from']} are no longer listed, so the fork starts without games")
+        found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
     return found

@@ -174,7 +174,7 @@ async def items(call: Call) -> DatasetItems:
     trainer = dataset_of(call).trainer or None
     files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
     first, end = call.query.get("first", 0), call.query.get("end", dataset.totals[0])
-    older = await older_games.pages_from(call, dataset, first) if first < end else []
+    older = await older_games.pages_from(call, dataset, first, None if wants_excluded else rules) if first < end else []
     if older:
         rules = Filter(rules.selections)  # The shared filter would keep these pages in memory.
         older = older[max(0, bisect_right(older, first, key=lambda page: page.before[0]) - 1) :]

@@ -54,7 +54,7 @@ VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for
 async def _pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
     """Each page with the totals at its end, as ``Filter.of_page`` takes them. The caller's work is time-sliced too."""
     until_s = time.perf_counter() + SLICE_S
-    for page in datasets.pages_of(tables, dataset, 0, dataset.totals[0]):
+    for page in datasets.pages_of(tables, dataset, datasets.unlisted(tables, dataset).items, dataset.totals[0]):
         yield page, datasets.totals_after(tables, page)
         if time.perf_counter() >= until_s:
             await yield_to_others()

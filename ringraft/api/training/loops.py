@@ -26,7 +26,7 @@ from ringraft.games.arguments import GAMES_MAX
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
-from ringraft.state.model import LOOP_PREFIX, Command
+from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, CampaignOrder, EndlessOrder, LoopRecord
 from ringraft.state.tables import Tables
@@ -102,7 +102,7 @@ class Loops(plans.Plans):
             op = StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
         first = op or await super()._first_op(call, name, config)
         if name not in tables.loops:  # Otherwise the request is a repeat.
-            await (commit(call, Command(fork)) if fork else branches.set_source(call, key, name, config))
+            await (branches.commit_fork(call, fork) if fork else branches.set_source(call, key, name, config))
         return first
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:

@@ -10,10 +10,12 @@ from typing import Final
 
 from aiohttp import web
 
+from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
 from ringraft.base.timeslice import yield_to_others
 from ringraft.data.volumes import VolumeFault, VolumeFiles
+from ringraft.state.model import Command
 from ringraft.state.records import DatasetRecord, GamesPageRecord, Selection, VolumeRecord
 from ringraft.state.training import volumes
 from ringraft.state.training.exclusions import Filter
@@ -37,13 +39,33 @@ def _files(call: Call) -> VolumeFiles:
     return VolumeFiles(call.node.transfers, call.node.objects)
 
 
-async def pages_from(call: Call, dataset: DatasetRecord, first: int) -> list[GamesPageRecord]:
-    """The pages of the volume that has position ``first``, or else of the next; none after the last. Raises Problem."""
-    found = (one for one in volumes.volumes_of(call.node.replica.machine.tables, dataset) if one.after[0] > first)
+async def pages_from(
+    call: Call, dataset: DatasetRecord, first: int, rules: Filter | None = None
+) -> list[GamesPageRecord]:
+    """The pages of the volume that has position ``first``, or else of the next; none after the last. Raises Problem.
+
+    A volume that ``rules`` exclude as a whole is passed over.
+    """
+    later = (one for one in volumes.volumes_of(call.node.replica.machine.tables, dataset) if one.after[0] > first)
+    found = (one for one in later if not (rules and volumes.is_all_excluded(one, rules)))
     try:
         return [] if (volume := next(found, None)) is None else await _files(call).read(volume)
     except VolumeFault as fault:
         raise Problem("store_unavailable", f"{fault}; begin at a later position, or see ringraft data check") from None
+
+
+async def open_volumes(call: Call, dataset: DatasetRecord, first: int, end: int) -> None:
+    """Open the newest volumes with the positions from ``first`` up to ``end``. Raises Problem."""
+    known = volumes.volumes_of(call.node.replica.machine.tables, dataset)
+    wanted = [one for one in known if first < one.after[0] and one.before[0] < end and not one.is_expired]
+    for volume in reversed(wanted[-volumes.OPENED_MAX // 2 :]):
+        # A request that is repeated after a time-out goes on where the last one stopped.
+        ages_ms = (call.node.clock.wall_ms() - one[3] for one in dataset.opened if one[0] == volume.number)
+        if next(ages_ms, volumes.OPEN_MS_MIN) >= volumes.OPEN_MS_MIN / 2:
+            try:
+                await commit(call, Command(await _files(call).opening(volume)))
+            except VolumeFault as fault:
+                raise Problem("store_unavailable", f"{fault}; see ringraft data check") from None
 
 
 async def first_match(call: Call, dataset: DatasetRecord, selection: Selection) -> int | None:

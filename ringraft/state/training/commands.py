@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringraft.state.model import GROUP_WEIGHT, Op, Since, WindowSize, command
+from ringraft.state.model import GROUP_WEIGHT, Op, Since, Sums, WindowSize, command
 from ringraft.state.training.records import CampaignOrder, EndlessOrder, Selection, StageDefaults
 
 
@@ -264,6 +264,28 @@ class SealGames(Op):
     oldest_wall_ms: int
     newest_wall_ms: int
     summary: bytes
+
+
+@command("open_volume", since=8)
+class OpenVolume(Op):
+    """Put a volume's pages into the state again, beside the volume, because a window or a fork needs them."""
+
+    key: str
+    number: int
+    sha256: bytes
+    pages: tuple[tuple[int, Sums, bytes, bytes], ...]
+    """The fields of each ``GamesPageRecord`` after its key."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
+@command("close_volume", since=8)
+class CloseVolume(Op):
+    """Undo ``OpenVolume``."""
+
+    key: str
+    number: int
 
 
 @command("expire_volume", since=8)

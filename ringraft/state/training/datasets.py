@@ -23,7 +23,8 @@ from ringraft.state.training.pages import TOTAL_MAX as TOTAL_MAX
 from ringraft.state.training.pages import Played as Played
 from ringraft.state.training.pages import Totals as Totals
 from ringraft.state.training.pages import items_of
-from ringraft.state.training.records import CampaignOrder, DatasetRecord, GamesPageRecord, TrainingTables
+from ringraft.state.training.records import CampaignOrder, DatasetRecord, GamesPageRecord, TrainingTables, VolumeRecord
+from ringraft.state.training.volumes import is_all_excluded, opened_pages
 
 DATASETS_SINCE = 7
 """The command version that introduced datasets."""
@@ -102,14 +103,21 @@ def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, 
     too few items, or if it would exceed ``WINDOW_FILES_MAX``.
     """
     last = Totals(*(end or dataset.totals))
-    if rules := filter_of(tables, dataset):
-        start, held = _filtered_start(tables, dataset, rules, size, last)
+    if (rules := filter_of(tables, dataset)) or dataset.opened:
+        start, held, _ = _filtered_start(tables, dataset, rules, size, last)
         left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
         return Window((dataset.born, start[:], last[:]), left_out[:] if left_out.items else None)
     start, _ = _last_position(tables, dataset, lambda one: one < last and _is_reached(last.since(one), size))
     if last.files - start.files > WINDOW_FILES_MAX:
         start = _last_position(tables, dataset, lambda one: last.files - one.files > WINDOW_FILES_MAX)[1]
     return Window((dataset.born, min(start, last)[:], last[:]))
+
+
+def volume_wanted(
+    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None
+) -> VolumeRecord | None:
+    """The closed volume that keeps such a window from reaching its size."""
+    return _filtered_start(tables, dataset, filter_of(tables, dataset), size, Totals(*(end or dataset.totals)))[2]
 
 
 def _is_reached(held: Totals, size: WindowSize) -> bool:
@@ -122,13 +130,18 @@ def _is_short(held: Totals, size: WindowSize) -> bool:
 
 def _filtered_start(
     tables: TrainingTables, dataset: DatasetRecord, rules: Filter, size: WindowSize, end: Totals
-) -> tuple[Totals, Totals]:
-    """The totals before a window, and the sums over its items."""
-    page = _last_page(tables, dataset, lambda before: before.items < end.items)
+) -> tuple[Totals, Totals, VolumeRecord | None]:
+    """The totals before a window, the sums over its items, and the closed volume at which it had to stop."""
     start, held, mixed = end, Totals(), 0
-    while page is not None and page.before[0] < start.items and mixed < MIXED_PAGES_MAX:
+    for page, after in _backwards(tables, dataset, rules, end.items):
+        if mixed >= MIXED_PAGES_MAX:
+            break
+        if isinstance(page, VolumeRecord):
+            return start, held, page
+        if after is not None and after.items < start.items:
+            start = after
         before, is_last = Totals._make(page.before), start is end
-        excluded = rules.of_page(page, totals_after(tables, page) if is_last else start)
+        excluded = rules.of_page(page, after)
         if not is_last and excluded.totals.items == start.items - before.items:
             start = before
         elif not is_last and _is_short(more := held.joined(start.since(before)).since(excluded.totals), size):
@@ -137,13 +150,39 @@ def _filtered_start(
             for number, one in reversed(list(enumerate(items_of(page)))[: start.items - before.items]):
                 is_kept = not (excluded.numbers and excluded.numbers[number])
                 if is_kept and held.files + len(one.files) > WINDOW_FILES_MAX:
-                    return start, held
+                    return start, held, None
                 start, held = start.since(Totals().plus(one)), held.plus(one) if is_kept else held
                 if is_kept and _is_reached(held, size):
-                    return start, held
+                    return start, held, None
             start = before
-        page = tables.game_pages.get((dataset.key, page.number - 1))
-    return start, held
+    return start, held, None
+
+
+def _backwards(
+    tables: TrainingTables, dataset: DatasetRecord, rules: Filter, end: int
+) -> Iterator[tuple[GamesPageRecord | VolumeRecord, Totals | None]]:
+    """The pages that begin before position ``end``, newest first, each with ``totals_after``.
+
+    Volumes that are all excluded are left out. Any other that is closed stands for its pages.
+    """
+    key, last = dataset.key, _last_page(tables, dataset, lambda before: before.items < end)
+    if last is None:
+        return
+
+    def pages(numbers: range, after: Totals | None) -> Iterator[tuple[GamesPageRecord, Totals | None]]:
+        for number in reversed(numbers):
+            page = tables.game_pages[key, number]
+            if page.before[0] < end:
+                yield page, after
+            after = Totals._make(page.before)
+
+    now = tables.datasets[key]
+    yield from pages(range(now.first_page, last.number + 1), totals_after(tables, last))
+    for number in reversed(range(now.first_volume, now.end_volume)):
+        volume = tables.volumes[key, number]
+        if volume.before[0] < end and not is_all_excluded(volume, rules):
+            own = opened_pages(now, number)
+            yield from pages(own, Totals(*volume.after)) if own else ((volume, None),)
 
 
 def totals_after(tables: TrainingTables, page: GamesPageRecord) -> Totals | None:
@@ -190,7 +229,13 @@ def unlisted(tables: TrainingTables, dataset: DatasetRecord) -> Totals:
 
 
 def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[GamesPageRecord]:
-    """The pages with the listed items from position ``first`` up to ``end``. Entries may be applied meanwhile."""
+    """The pages in the state from position ``first`` up to ``end``. Entries may be applied meanwhile."""
+    for number, first_page, end_page, _ in dataset.opened:
+        volume = tables.volumes.get((dataset.key, number))
+        if volume is not None and first < volume.after[0] and volume.before[0] < end:
+            for page in filter(None, (tables.game_pages.get((dataset.key, n)) for n in range(first_page, end_page))):
+                if page.before[0] < end and first < (totals_after(tables, page) or volume.after)[0]:
+                    yield page
     page = _last_page(tables, dataset, lambda before: before.items <= first)
     while page is not None and page.before[0] < end:
         yield page

@@ -75,6 +75,8 @@ class Filter:
         self._others: list[Selection] = []
         self._pages: dict[int, tuple[bytes, Excluded]] = {}
         """By number: the page's items when it was examined, and the result."""
+        self.volumes: dict[int, bool] = {}
+        """By number: the result of ``volumes.is_all_excluded``."""
         for one in self.selections:
             if one.file or one.item:
                 self._named.setdefault(one.file or one.item.encode(), []).append(one)
@@ -103,7 +105,8 @@ class Filter:
         return known[1]
 
     def forget_unlisted(self, dataset: DatasetRecord) -> None:
-        if len(self._pages) > dataset.end_page - dataset.first_page + PAGES_SPARE:
+        opened = sum(end - first for _, first, end, _ in dataset.opened)
+        if len(self._pages) > dataset.end_page - dataset.first_page + opened + PAGES_SPARE:
             self._pages = {number: one for number, one in self._pages.items() if number >= dataset.first_page}
 
     def _examined(self, page: GamesPageRecord, after: Totals | None) -> Excluded:
@@ -123,15 +126,17 @@ class Filter:
         return Excluded(bytes(flags), totals_of(page, flags))
 
     def _covers(self, page: GamesPageRecord, end: int) -> bool:
-        """Whether one selection of generations or versions has the whole page, as after a rollback."""
-        players = players_of(page) if self._others else ()
-        return bool(players) and any(
-            all(is_player(one, generation, version) for _, generation, version in players)
-            and one.first <= page.before[0]
-            and (one.end is None or end <= one.end)
-            and not one.since_wall_ms
+        """Whether selections of generations or versions have the whole page, as after a rollback."""
+        return bool(self._others) and self.covers([one[1:] for one in players_of(page)], page.before[0], end)
+
+    def covers(self, players: Sequence[tuple[int | None, int | None]], first: int, end: int) -> bool:
+        """Whether all games of these generations and versions are excluded from position ``first`` up to ``end``."""
+        whole = [
+            one
             for one in self._others
-        )
+            if one.first <= first and (one.end is None or end <= one.end) and not one.since_wall_ms
+        ]
+        return bool(players) and all(any(is_player(one, *player) for one in whole) for player in players)
 
     def _may_be_named(self, page: GamesPageRecord, after: Totals | None) -> bool:
         """False if no item of the page has a selected file or id."""

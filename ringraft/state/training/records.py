@@ -363,6 +363,8 @@ class DatasetRecord(Stored):
     """The items before this position came through ``games_from``. Their origins have the other's generations."""
     trainer: Annotated[str, Since(8)] = ""
     """The worker (lower-case id) that was granted its newest training."""
+    opened: Annotated[tuple[tuple[int, int, int, int], ...], Since(8)] = ()
+    """(number, first page, end page, wall_ms) of each volume whose pages are in the state again, oldest first."""
 
 
 @stored("volume", key=lambda one: (one.key, one.number), since=8)

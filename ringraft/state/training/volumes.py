@@ -3,7 +3,10 @@
 A dataset lists its newest ``Limits.listed_files_max`` files in the state. The leader seals older pages: it stores them
 unchanged in a file, a *volume*, and one command replaces them by a record that names this file. So they are replicated,
 kept and backed up like any file. The record sums the items by worker and by model, which answers most questions about
-exclusions without the file. No window reaches into a volume.
+exclusions without the file.
+
+After a rollback or a large exclusion, a window may need older games. It passes over the volumes that their records show
+to be all excluded. The leader *opens* any other that it reaches: the pages return to the state until they are closed.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from ringraft.state.model import Sums
-from ringraft.state.training.exclusions import is_player
+from ringraft.state.training.exclusions import Filter, is_player
 from ringraft.state.training.pages import Played, Totals
 from ringraft.state.training.records import DatasetRecord, Selection, TrainingTables, VolumeRecord
 
@@ -25,6 +28,10 @@ VOLUMES_MAX = 20_000
 """A dataset keeps this many volumes, about 240 million files. Beyond it, the oldest is dropped; the totals stay."""
 UNSEALED_FILES_MAX = 1_000_000
 """While the leader cannot seal, the state lists this many files more. Beyond it, the oldest page is dropped."""
+OPENED_MAX = 32
+"""The most open volumes of a dataset: the largest window with its excluded items, and a fork's."""
+OPEN_MS_MIN = 600_000
+"""The leader leaves a volume open for this long, so that the fork for which it was opened finds it."""
 SUMMARY_BYTES_MAX = 32_768
 """A volume with a larger summary has none."""
 
@@ -39,6 +46,7 @@ class Summary(NamedTuple):
 
 
 _decode_summary = msgspec.msgpack.Decoder(Summary).decode
+_decode_players = msgspec.msgpack.Decoder(tuple[msgspec.Raw, list[tuple[int | None, int | None, msgspec.Raw]]]).decode
 
 
 class Summing:
@@ -67,6 +75,19 @@ def volumes_of(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Volum
 
 def totals_of(volume: VolumeRecord) -> Totals:
     return Totals(*volume.after).since(Totals(*volume.before))
+
+
+def opened_pages(dataset: DatasetRecord, number: int) -> range:
+    """The numbers of a volume's pages while it is open; otherwise none."""
+    return next((range(first, end) for own, first, end, _ in dataset.opened if own == number), range(0))
+
+
+def is_all_excluded(volume: VolumeRecord, rules: Filter) -> bool:
+    """Whether exclusions of generations or versions have the whole volume, as after a rollback."""
+    if volume.number not in rules.volumes:
+        players = _decode_players(volume.summary)[1] if rules and volume.summary else ()
+        rules.volumes[volume.number] = rules.covers([one[:2] for one in players], volume.before[0], volume.after[0])
+    return rules.volumes[volume.number]
 
 
 def sealable_end(tables: TrainingTables, dataset: DatasetRecord, needed_from: int) -> int:

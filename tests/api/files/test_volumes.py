@@ -8,9 +8,12 @@ import pytest
 
 from ringraft.data.volumes import VolumeFiles
 from ringraft.duties.duty import DutyContext
-from ringraft.duties.file_references import lacking
+from ringraft.duties.file_references import lacking, referenced
+from ringraft.duties.opener import Opener
 from ringraft.duties.sealer import Sealer
 from ringraft.state import commands as ops
+from ringraft.state import invariants
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits, NewItem
 from ringraft.state.records import Selection
 from ringraft.state.training import datasets, exclusions, pages, volumes
@@ -133,6 +136,86 @@ async def test_pages_stay_in_the_state_while_a_window_has_them(start, tmp_path):
     cluster.do(ops.ExcludeGames(HEX, Selection(generations=(3, 9))))
     await sealer(cluster, tmp_path).run()
     assert datasets.unlisted(cluster.tables, cluster.tables.datasets[HEX]).items == 18
+
+
+async def open_and_close(cluster):
+    node = cluster.nodes[cluster.leader]
+    context = DutyContext(node.replica, node.consensus, cluster.clock, cluster.files.leads)
+    await Opener(context, VolumeFiles(node.transfers, None)).run()
+    invariants.check(node.replica.machine)
+    return [one[0] for one in cluster.tables.datasets[HEX].opened]
+
+
+def window(tables, key=HEX, size=(0, 9, 0)):
+    return [
+        {name_of(one): one for one in GAMES}[file] for file in datasets.newest_files(tables, tables.datasets[key], size)
+    ]
+
+
+async def sealed_run(start, tmp_path):
+    """Generation N trains on nine items up to item 7 N, and plays the next seven."""
+    cluster = await start()
+    for first in range(0, COUNT, 7):
+        play(cluster, range(first, min(COUNT, first + 7)))
+        work_id, token = cluster.begin("training", window=(0, 9, 0))
+        cluster.do(ops.Complete(work_id, token, msgpack.packb({"model": name_of(work_id)}), None))
+    await sealer(cluster, tmp_path).run()
+    assert len(cluster.tables.volumes) == 5 and await open_and_close(cluster) == []
+    return cluster
+
+
+async def test_after_a_rollback_sealed_games_fill_the_window_until_new_ones_do(start, tmp_path):
+    cluster = await sealed_run(start, tmp_path)
+    cluster.do(ops.RollBack(HEX, 1))
+    assert await open_and_close(cluster) == [0, 1, 2]
+    assert window(cluster.tables) == GAMES[5:14]
+    assert window(StateMachine.restore(cluster.nodes["n2"].replica.machine.snapshot()).tables) == GAMES[5:14]
+    assert {name_of(one) for one in GAMES[5:14]} <= await referenced(cluster.tables)
+    work_id, _ = cluster.begin("training", window=(0, 9, 0))
+    given = (await cluster.get(f"/work/item/{work_id}"))["game_dataset"]["window"]
+    for node in cluster.nodes.values():  # A worker's listing reads no volume that is all excluded.
+        node.files.store.remove(cluster.tables.volumes[HEX, 3].sha256.hex())
+    rows, first = [], given["first"]
+    while first is not None:
+        page = await cluster.get(f"{PATH}/items?first={first}&end={given['end']}")
+        rows, first = rows + [one["position"] for one in page["items"]], page["next"]
+    assert (given["items"], rows) == (9, list(range(5, 14)))
+    assert (await cluster.get(PATH))["excluded"]["items"] == COUNT - 14
+    cluster.do(ops.ImportGames(HEX, "", b"n" * 32, 0, ((0, 2, 5, ((bytes(32), 1),)),) * 9))
+    cluster.clock.advance_ms(volumes.OPEN_MS_MIN)
+    assert await open_and_close(cluster) == [0, 1, 2], "the training still has them"
+    cluster.do(ops.Cancel(work_id))
+    await cluster.retire()
+    assert await open_and_close(cluster) == []
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_sealing_changes_no_window(start, tmp_path, seed):
+    cluster, chance = await sealed_run(start, tmp_path), random.Random(seed)
+    for _ in range(15):
+        first = chance.randrange(6)
+        some = chance.choice(
+            [Selection(f"w{first % 3}"), Selection(generations=(first, first + 2)), Selection(version=2)]
+        )
+        cluster.do(chance.choice([ops.ExcludeGames, ops.IncludeGames])(HEX, some))
+        cluster.clock.advance_ms(volumes.OPEN_MS_MIN)
+        await open_and_close(cluster)
+        rules = exclusions.filter_of(cluster.tables, cluster.tables.datasets[HEX])
+        left = [one for n, one in enumerate(GAMES) if not rules.excludes(n, pages.Played(0, 0, 0, (), origin_of(n)))]
+        assert window(cluster.tables) == left[-9:]
+    while cluster.do(ops.DeleteDataset(HEX)).value["status"] == "deleting":
+        pass
+    assert not cluster.tables.game_pages
+
+
+async def test_a_fork_starts_with_the_sealed_games_of_its_generation(start, tmp_path):
+    cluster = await sealed_run(start, tmp_path)
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, body, _ = await api.post("/loop/start", {"board_type": "hex8", "name": "b", "from": "hex8@3"})
+    assert status == 200 and "without games" not in str(body), body
+    cluster.clock.advance_ms(volumes.OPEN_MS_MIN)
+    assert await open_and_close(cluster) == []
+    assert window(cluster.tables, f"{HEX}:b") == GAMES[12:21]
 
 
 async def test_sealing_changes_no_answer_about_exclusions(start, tmp_path):

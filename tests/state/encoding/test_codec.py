@@ -194,6 +194,8 @@ EVERY_OP_SINCE_8 = (
     ops.DistrustNode("w7", 5, "ada", "why"),
     ops.TrustNode("w7", "ada"),
     ops.SealGames("nim_2p", 3, 0, 2, bytes(32), 5, 9, b"\x90"),
+    ops.OpenVolume("nim_2p", 0, bytes(32), ((0, (1, 2, 3, 4, 5), b"items", b"origins"),)),
+    ops.CloseVolume("nim_2p", 0),
     ops.ExpireVolume("nim_2p", 0, bytes(32)),
 )
 """The commands that version 8 introduced or gave a new field."""

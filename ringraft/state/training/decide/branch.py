@@ -110,7 +110,8 @@ def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: 
     if key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return FULL
     source, own = games_of(tables, found.key), DatasetRecord(key, at.index)
-    is_listed = datasets.unlisted(tables, source).items < found.position <= source.totals[0]
+    last = next(datasets.pages_of(tables, source, found.position - 1, found.position), None)
+    is_listed = last is not None and found.position <= source.totals[0]
     if not is_listed or (found.span is not None and found.span[0] != source.born):
         if found.span is None or not found.position:
             return {("dataset", key): own}

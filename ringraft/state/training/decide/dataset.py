@@ -31,6 +31,7 @@ from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
 from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
+from ringraft.state.training.decide.volume import with_closed
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
@@ -282,8 +283,11 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
     variant, _, experiment = op.key.partition(SEPARATOR)
     if (holder := tables.indexes.state_holders.get((variant, experiment))) is not None:
         return Rejected("conflict", f"the training {holder} has the state of {op.key}: cancel it first")
+    if dataset.opened:
+        records = with_closed(dataset, dataset.opened[0][0])
+        return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
     first_page = min(dataset.end_page, dataset.first_page + DELETED_PAGES_MAX)
-    records: Records = {("games_page", (op.key, number)): None for number in range(dataset.first_page, first_page)}
+    records = {("games_page", (op.key, number)): None for number in range(dataset.first_page, first_page)}
     first_volume = min(dataset.end_volume, dataset.first_volume + DELETED_PAGES_MAX)
     records |= {("volume", (op.key, number)): None for number in range(dataset.first_volume, first_volume)}
     if first_page < dataset.end_page or first_volume < dataset.end_volume:
