@@ -29,6 +29,7 @@ from ringraft.games.arguments import (
     SIMULATIONS_MAX,
     TRAINING,
 )
+from ringraft.state.times import rfc3339
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.training.results import (
     RATING_ID,
@@ -63,6 +64,11 @@ WINDOW_MAX: Final = 256
 """The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 TRIES_MAX: Final = 3
 """Maximum training items for one generation before the loop fails."""
+FIRST_WAIT_MS: Final = 5000
+WAIT_MS_MAX: Final = 600_000
+"""With ``games_from``, a training that had too little data is repeated after a wait that doubles up to this."""
+IDLE_WAITS_MAX: Final = 12
+"""The loop fails after so many of those waits in a row without a new game, which take an hour or two."""
 GATE_STATE: Final = ("judged", checking.FIELD)
 """The fields of a loop's config that hold the games of a gate that needs another step."""
 NO_MATCH: Final = "no game of the match finished"
@@ -225,7 +231,7 @@ def _resume(loop: Loop, name: str, config: dict[str, Any]) -> Step:
     step = config.get("step", "play")
     if step == "play":
         return _play(loop, name, config, {})
-    config = _again(config)
+    config = _again({key: value for key, value in config.items() if key != "waited"})
     if step == "train":
         return _begin_games(loop, name, config)
     if step == "end":
@@ -238,7 +244,7 @@ def _resume(loop: Loop, name: str, config: dict[str, Any]) -> Step:
 def _go_on_from_best(loop: Loop, name: str, config: dict[str, Any]) -> Step:
     """Start the current generation again with the model that a user has chosen. The cluster cancelled its work."""
     standing, history = Standing.of(config), config.get("history", ())
-    dropped = ("candidate", "losses", "positions", "played", "ahead", "first_error", "warning")
+    dropped = ("candidate", "losses", "positions", "played", "ahead", "first_error", "warning", "waited")
     known = _again({key: value for key, value in config.items() if key not in dropped})
     known |= {"best": standing.best, "earlier": list(standing.earlier), "generation": config.get("generation", 0)}
     if standing.best is None or not history or standing.generation < history[0].get("number", 0):
@@ -419,8 +425,8 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
     if ended.window is not None:
         config["window_files"] = ended.window["files"]
     if wants_more_games(ended.reported) and config.get("games_from"):
-        why = f"{training} had too little new data: resume when {config['games_from']} has more, or use endless=true"
-        return Step(_report(loop, config) | {"state": "failed", "why": why, "failed_item": training})
+        return _wait_for_games(loop, name, config, training, ended)
+    config.pop("waited", None)
     if wants_more_games(ended.reported):
         ahead = config.get("ahead", 0)
         config = _again(config) | {"played": config.get("played", 0) + ahead, "ahead": 0, "tries": 0}
@@ -441,6 +447,19 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
     opponent = model.hex() if gate.is_open else config["best"]
     items = _match(loop, name, f"{_generation_part(config)}.{GATE_PART}", model.hex(), opponent, gate.games)
     return _next_step(loop, name, known, "promote", items)
+
+
+def _wait_for_games(loop: Loop, name: str, config: dict[str, Any], training: str, ended: FinishedItem) -> Step:
+    """Train again later, when the other training has played more. A training gets its window when it is added."""
+    games = (ended.window or {}).get("total_games", 0)
+    waits, idle, before = config.get("waited", (0, 0, games))
+    idle = idle if games == before else 0
+    if idle >= IDLE_WAITS_MAX:
+        why = f"{training} had too little new data, and {config['games_from']} plays no more: resume when it does"
+        return Step(_report(loop, config) | {"state": "failed", "why": why, "failed_item": training})
+    step = _next_step(loop, name, _again(config) | {"waited": [waits + 1, idle + 1, games]}, "train", ())
+    wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
+    return replace(step, then={**(step.then or {}), "not_before": rfc3339(ended.finished_wall_ms + wait_ms)})
 
 
 def _gate(loop: Loop, config: Mapping[str, Any]) -> Gate:

@@ -419,6 +419,19 @@ def test_with_games_from_a_loop_plays_no_games_and_is_rated_against_the_other_s_
     assert content("peer") in {item["config"].get("opponent") for item in queue.items.values()}
 
 
-def test_with_games_from_too_little_data_ends_a_loop_instead_of_training_again_and_again():
-    queue, report = run_on_other_games(lambda item: FinishedItem("COMPLETED", {"model": None}))
-    assert report["state"] == "failed" and "endless=true" in report["why"] and len(queue.items) == 3
+def too_little_data(games):
+    return FinishedItem("COMPLETED", {"model": None}, window={"files": 1, "total_games": games})
+
+
+def test_with_games_from_a_loop_waits_longer_and_longer_while_the_games_are_too_few():
+    games = list(range(20))
+    queue, report = run_on_other_games(lambda item: too_little_data(games.pop(0)) if games else plain_programs(item))
+    waits = [item["not_before"][14:19] for item in queue.items.values() if "not_before" in item]
+    assert (report["state"], report["generation"]) == ("done", 3)
+    assert waits == ["00:05", "00:10", "00:20", "00:40", "01:20", "02:40", "05:20", *["10:00"] * 13]
+
+
+def test_with_games_from_a_loop_fails_once_the_games_have_stopped_coming():
+    queue, report = run_on_other_games(lambda item: too_little_data(7))
+    assert report["state"] == "failed" and "a plays no more" in report["why"]
+    assert sum(item["work_type"] == "training" for item in queue.items.values()) == 13
