@@ -162,6 +162,7 @@ quota:                     # for each worker whose token is not trusted; each vo
   upload_bytes_per_hour: 1099511627776 # 1 TiB; to a voter or to the object store
   upload_files_per_hour: 500000 # files in those uploads
   rows_per_game: 10000     # the most rows that a self-play result counts for each game that its item asked for
+  files_per_game: 4        # the same for the files that it adds to its dataset
 
 worker:
   slots: null              # items run at once; null: the CPUs of this machine or container, less one when it has more than two

@@ -406,6 +406,7 @@ class QuotaSettings:
     upload_bytes_per_hour: Annotated[int, Range(0, 1 << 50)]
     upload_files_per_hour: Annotated[int, Range(0, 1 << 40)]
     rows_per_game: Annotated[int, Range(1, 1 << 40)]
+    files_per_game: Annotated[int, Range(1, 1 << 40)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -260,6 +260,15 @@ async def test_games_and_rows_count_up_to_what_was_asked(scene):
     assert (await scene.item(own["work_id"]))["result"] == result
 
 
+async def test_a_result_adds_a_bounded_number_of_files_to_its_dataset(scene):
+    files = [{"name": f"g{number}", "sha256": f"{number:064x}", "bytes": 1} for number in range(50)]
+    item = await scene.given("selfplay", {**HEX, "num_games": 2})
+    await ok(scene.complete(item, result={"games": 3}, artifacts=["odd", *files, files[-1] | {"data": True}]))
+    assert scene.cluster.nodes["n1"].replica.machine.tables.datasets["hex5_2p"].totals[3] == 8
+    stored = await scene.item(item["work_id"])
+    assert (stored["result"]["reported_counts"], len(stored["artifacts"])) == ({"files": 50, "games": 3}, 52)
+
+
 @given(st.lists(st.integers(-5, 10**12), min_size=3, max_size=3), st.integers(1, 5000))
 def test_outcomes_that_are_cut_keep_their_proportions(counts, asked):
     result = dict(zip(("wins", "draws", "losses"), counts, strict=True))

@@ -12,10 +12,11 @@ from ringraft.api.server import game_catalog
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.results import data_files
 from ringraft.training.ratings.results import model_of
 
 OUTCOMES: Final = ("wins", "draws", "losses")
@@ -56,6 +57,21 @@ def bounded(result: Result, asked: int, rows_per_game: int | None) -> Result:
         kept["rows"] = min(counts["rows"], asked * rows_per_game)
     cut = {name: counts[name] for name in sorted(kept) if kept[name] != counts[name]}
     return dict(sorted((result | kept | {REPORTED: cut}).items())) if cut else result
+
+
+def without_excess_files(result: Result, artifacts: Any, most: int) -> tuple[Result, list[Any]] | None:
+    """A self-play item's report with only its first ``most`` files as data; None if it has no more."""
+    if len(files := data_files(result, artifacts)) <= most:
+        return None
+    excess = {sha256 for sha256, _ in files[most:]}
+    marked = [
+        dict(sorted((one | {"data": False}).items()))
+        if isinstance(one, dict) and sha256_of(one.get("sha256")) in excess
+        else one
+        for one in artifacts
+    ]
+    own = result[REPORTED] if isinstance(result.get(REPORTED), dict) else {}
+    return dict(sorted((result | {REPORTED: dict(sorted((own | {"files": len(files)}).items()))}).items())), marked
 
 
 def _scaled(outcomes: dict[str, int], played: int, asked: int) -> dict[str, int]:

@@ -24,12 +24,12 @@ from ringraft.consensus.base import NotLeader
 from ringraft.consensus.base import Role as RaftRole
 from ringraft.state.commands import Complete, CompleteBatch, Fail
 from ringraft.state.model import Command, Done, Outcome, Rejected
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.item import check_token
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.completion import is_voters_step
-from ringraft.state.training.decide.promotion import PLAN_TYPE
+from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 
 log = logging.getLogger(__name__)
 
@@ -166,8 +166,11 @@ class Review:
         asked = counts.games_asked(item, is_stranger=stranger) if counts.is_counted(self._tables, item) else None
         if asked is None:
             return op
-        result = unpacked_map(op.result)
-        kept = counts.bounded(result, asked, self._service.node.settings.quota.rows_per_game if stranger else None)
+        result, quota = unpacked_map(op.result), self._service.node.settings.quota
+        kept = counts.bounded(result, asked, quota.rows_per_game if stranger else None)
+        if stranger and item.spec.new.work_type == GAMES:
+            if cut := counts.without_excess_files(kept, unpacked(op.artifacts), max(1, asked) * quota.files_per_game):
+                return replace(op, result=strictjson.pack(cut[0]), artifacts=strictjson.pack(cut[1]))
         return op if kept is result else replace(op, result=strictjson.pack(kept))
 
 
