@@ -135,6 +135,13 @@ def test_a_fork_of_an_abandoned_generation_has_the_games_of_its_branch(run):
     assert run.window("nim_2p:c", everything) == [1, 2, 3, 4, 7, 8, 9]
 
 
+def test_a_fork_has_no_games_of_a_branch_that_its_generation_had_left(run):
+    run.generations(3).queue.done(ops.RollBack(A, 1))
+    run.generations(1).queue.done(ops.RollBack(A, 3))
+    run.queue.done(ops.Fork(B, A, 4))
+    assert run.window(B, (0, 0, 100)) == [1, 2, 3, 4, 7, 8]
+
+
 def test_a_rollback_excludes_no_games_that_another_training_has_played(run):
     run.generations(1).queue.done(ops.SetGamesFrom(B, A))
     run.train("b")

@@ -53,7 +53,7 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     if len(after.rollbacks) > ROLLBACKS_MAX:
         message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
         return Rejected("queue_full", message)
-    rules = _exclusions(tables, op, before.abandoned, after.abandoned, at)
+    rules = _exclusions(tables, op, before.abandoned, after.abandoned, at.wall_ms)
     records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, target.model, "", at)
     if isinstance(records, Rejected) or isinstance(promotion, Rejected):
         return records if isinstance(records, Rejected) else promotion
@@ -105,8 +105,8 @@ def _with_rollback(ancestry: AncestryRecord, new: Rollback, target: GenerationRe
 
 
 def _exclusions(
-    tables: TrainingTables, op: ops.RollBack, before: Ranges, after: Ranges, at: EntryContext
-) -> Sequence[Exclusion]:
+    tables: TrainingTables, op: ops.RollBack, before: Ranges, after: Ranges, wall_ms: int
+) -> tuple[Exclusion, ...]:
     """The rules that exclude the games of the newly abandoned generations, and no longer those that come back."""
     rules, dataset = rules_of(tables, op.key), tables.datasets.get(op.key)
     if dataset is None:
@@ -120,7 +120,7 @@ def _exclusions(
         selection = Selection(generations=(first, last), first=position)
         if not any(one.selection == selection for one in own):
             own = including(own, Selection(generations=(first, last)))
-            own = excluding(own, Exclusion(selection, at.wall_ms, op.by, WHY))
+            own = excluding(own, Exclusion(selection, wall_ms, op.by, WHY))
     kept = [one for one in rules if one.why != WHY or one in own]
     return (*kept, *(one for one in own if one not in kept))
 
@@ -139,11 +139,10 @@ def rules_for_copy(tables: TrainingTables, key: str, number: int | None = None) 
     With ``number``, they are as after a rollback to that generation, so a fork of an abandoned one has its games.
     """
     rules, ancestry = rules_of(tables, key), generations.ancestry_of(tables, key)
-    own = tuple(one for one in rules if one.why == WHY)
     if number is not None:
         abandoned = abandoned_by((*ancestry.rollbacks, Rollback(number, ancestry.newest, number, 0)))
-        own = _still_abandoned(rules, abandoned, number)
-    return (*(one for one in rules if one.why != WHY), *(replace(one, why=f"{WHY} of {key}") for one in own))
+        rules = _exclusions(tables, ops.RollBack(key, number), ancestry.abandoned, abandoned, tables.wall_ms)
+    return tuple(replace(one, why=f"{WHY} of {key}") if one.why == WHY else one for one in rules)
 
 
 def _without_fresh_games(tables: TrainingTables, key: str) -> Records:
