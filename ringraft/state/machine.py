@@ -267,6 +267,7 @@ class StateMachine:
             elif kind == "worker_fault":
                 tables.worker_counts.clear()
             elif kind == "distrust":
+                tables.forget_matches()
                 tables.filters.clear()
             elif kind == "exclusions" or (kind == "dataset" and record is None):
                 tables.filters.pop(name, None)

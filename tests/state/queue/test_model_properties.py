@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state.model import Done, Limits, NewItem, Outcome, Rejected
+from ringraft.state.queue.scheduling.policy import eligible_workers
 from tests.state.support import LEASE_MS, LIMITS, PROFILE, Queue, code, new_item
 
 steps_ms = st.sampled_from([0, 0, 1, 700, 2_000, LEASE_MS, 9_000])
@@ -412,3 +413,14 @@ def test_a_distrusted_worker_holds_and_completes_nothing_and_costs_no_attempt(
             queue.do(ops.Complete(work_id, token))
             assert holder not in distrusted or "WORK_COMPLETED" not in dict(queue.events[before:])
     assert "WORK_FAILED" not in dict(queue.events)
+
+
+def test_a_worker_that_returns_after_its_distrust_is_not_counted_as_able() -> None:
+    queue = Queue()
+    queue.done(ops.Add(new_item("a")))
+    queue.done(ops.DistrustNode("n1"))
+    queue.done(ops.RegisterNode("n1", 1, ("worker",), None, b"\x80", (), "1"))
+    tables = queue.machine.tables
+    assert eligible_workers(tables, tables.items["a"].spec.shape) == 0
+    queue.done(ops.TrustNode("n1"))
+    assert eligible_workers(tables, tables.items["a"].spec.shape) == 1

@@ -130,8 +130,8 @@ def _ask_all_workers(tables: QueueTables, shape: ShapeKey) -> str | None:
 def able_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
     """The lower-case ids of the workers that are up, in service and able to run such items, in no fixed order."""
     for name, node in tables.nodes.items():
-        if node.is_worker and node.is_up and name not in tables.drained and not suspension_of(tables, name, shape[0]):
-            if not worker_refused_because(tables, shape, node):
+        if node.is_worker and node.is_up and not is_drained(tables, name):
+            if not suspension_of(tables, name, shape[0]) and not worker_refused_because(tables, shape, node):
                 yield name
 
 
