@@ -1,4 +1,4 @@
-"""An endless loop with a trainer's state, its workers, and an owner who keeps rolling it back.
+"""An endless loop with a trainer's state, its workers, and an owner who keeps taking things back and forking it.
 
 Each file's hash says what it was made from, so ``faults`` needs no second model of the state machine. Its first half
 names the attempt that made it. The second half of a model or a state names the state that the training read, and that
@@ -8,7 +8,7 @@ of a file of games names the model that played.
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -16,15 +16,18 @@ import msgpack
 
 from ringraft.state import commands as ops
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CampaignOrder, EndlessOrder, Item
+from ringraft.state.records import ACTIVE, CampaignOrder, DatasetRecord, EndlessOrder, GenerationRecord, Item, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
+from ringraft.state.training.exclusions import rules_of
 
 KEY: Final = "toy_2p"
 LOOP: Final = "loop-toy"
 HALF: Final = 16
 NOTHING: Final = bytes(HALF)
-SLOTS: Final = 5
+WORKERS: Final = ("trainer", "stranger")
+SLOTS: Final = 3
+FORKS: Final = 20
 GAME: Final = ops.AddGame("toy", bytes(32), ("random",), (), b"\x80", has_state=True)
 PLAY: Final = CampaignOrder("selfplay", b"\x80", KEY, max_attempts=99, item_units=1, takes_best=True, loop=LOOP)
 TRAIN: Final = replace(PLAY, work_type="training", games=2, window=1, window_games=8)
@@ -47,15 +50,16 @@ class TrainingRun:
         if is_over:
             yield from () if tables.loops[LOOP].has_ended else (ops.ControlLoop(LOOP, "cancel"),)
             return
-        leased = [tables.items[name] for name in sorted(tables.indexes.leases.get("trainer", ()))]
-        for item in leased:
+        held = {node: sorted(tables.indexes.leases.get(node, ())) for node in WORKERS}
+        for item in (tables.items[name] for names in held.values() for name in names):
             assert item.grant is not None
             if item.grant.token not in self._results:
                 self._results[item.grant.token] = self._result(tables, item, item.grant.token)
         yield from self._owner(tables)
         for token in [token for token in self._results if rng.random() < 0.7]:
             yield self._results.pop(token)
-        yield ops.Claim("trainer", None, max(1, SLOTS - len(leased)), 5000, None)
+        for node in rng.sample(WORKERS, len(WORKERS)):
+            yield ops.Claim(node, None, max(1, SLOTS - len(held[node])), 5000, None)
 
     def _owner(self, tables: Tables) -> Iterator[ops.Op]:
         rng, kept = self._rng, generations.kept(tables, KEY)
@@ -65,6 +69,18 @@ class TrainingRun:
             yield ops.ControlLoop(LOOP, "pause")
         if len(kept) > 1 and rng.random() < 0.08:
             yield ops.RollBack(KEY, rng.choice([*kept, *kept, kept[0] + 1]))
+        if kept and rng.random() < 0.2:
+            games = Selection(node=rng.choice(WORKERS))
+            yield rng.choice(
+                (
+                    ops.Fork(f"{KEY}:f{rng.randrange(FORKS)}", KEY, rng.choice(kept)),
+                    ops.TrustNode(WORKERS[1]) if tables.distrusts else ops.DistrustNode(WORKERS[1]),
+                    ops.IncludeGames(KEY, games)
+                    if games.node in _unwanted(tables, KEY)
+                    else ops.ExcludeGames(KEY, games),
+                    rng.choice((replace(GAME, bundle=rng.randbytes(32)), ops.RestoreGame(GAME.name, 1))),
+                )
+            )
 
     def _result(self, tables: Tables, item: Item, token: int) -> ops.Complete:
         new, own = item.spec.new, token.to_bytes(HALF, "big")
@@ -86,17 +102,36 @@ def rollbacks(tables: Tables) -> int:
     return generations.ancestry_of(tables, KEY).choices
 
 
+def _unwanted(tables: Tables, key: str) -> set[str]:
+    """The workers whose games the owner has taken out of a dataset."""
+    return {*tables.distrusts, *(one.selection.node for one in rules_of(tables, key))}
+
+
+def _line(by_name: Mapping[bytes, GenerationRecord], state: bytes) -> set[bytes]:
+    """The trainings that have led to a state."""
+    line, name = {NOTHING}, state[:HALF]
+    while name != NOTHING:
+        line.add(name)
+        name = by_name[name].model[HALF:]
+    return line
+
+
+def _window_faults(tables: Tables, dataset: DatasetRecord, line: set[bytes]) -> Iterator[str]:
+    usable = {one.files[0][0] for _, one in datasets.kept(tables, dataset, 0, dataset.totals[0])}
+    unwanted = _unwanted(tables, dataset.key)
+    for _, played in datasets.listed(tables, dataset, 0, dataset.totals[0]):
+        if ((file := played.files[0][0]) in usable) != (file[HALF:] in line and played.origin.node not in unwanted):
+            where = "in" if file in usable else "out of"
+            yield f"the games of {played.origin.work_id} are {where} the window of {dataset.key}"
+
+
 def faults(tables: Tables) -> Iterator[str]:
-    """How the state breaks the promises of generations and rollbacks."""
+    """How the state breaks the promises of generations, rollbacks, forks and exclusions."""
     own = {number: tables.generations[KEY, number] for number in generations.numbers(tables, KEY)}
     if not own:
         return
     by_name = {one.model[:HALF]: one for one in own.values()}
-    dataset, line = tables.datasets[KEY], {NOTHING}
-    name = dataset.state[0][:HALF]
-    while name != NOTHING:
-        line.add(name)
-        name = by_name[name].model[HALF:]
+    line = _line(by_name, tables.datasets[KEY].state[0])
     for number, one in own.items():
         read = by_name.get(one.model[HALF:])
         if one.parent != (read.number if read else 0):
@@ -107,10 +142,11 @@ def faults(tables: Tables) -> Iterator[str]:
             yield f"generation {number} keeps another's state"
     if (tables.configs[KEY].model[:HALF] or NOTHING) not in line:
         yield "the best model is on an abandoned branch"
-    usable = {one.files[0][0] for _, one in datasets.kept(tables, dataset, 0, dataset.totals[0])}
-    for _, played in datasets.listed(tables, dataset, 0, dataset.totals[0]):
-        if ((file := played.files[0][0]) in usable) != (file[HALF:] in line):
-            yield f"the games of {played.origin.work_id} are {'in' if file in usable else 'out of'} the window"
+    for key, dataset in tables.datasets.items():
+        if key.startswith(KEY):
+            yield from _window_faults(tables, dataset, _line(by_name, dataset.state[0]))
+            if key != KEY and dataset.state != (tables.configs[key].model,):
+                yield f"the fork {key} has the model of one generation and the state of another"
     for item in (tables.items[name] for name in tables.indexes.loop_items.get(LOOP, ())):
         config = unpacked_map(item.spec.new.config)
         if (bytes.fromhex(config.get("candidate") or config.get("model") or "")[:HALF] or NOTHING) not in line:

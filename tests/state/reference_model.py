@@ -97,6 +97,7 @@ class Item:
     campaign: str | None = None
     units: int = 0
     submitter: str = ""
+    added_by: str = ""
     failed_on: list[str] = field(default_factory=list)
     avoided: set[str] = field(default_factory=set)
     failed_log_ms: int = 0
@@ -300,6 +301,7 @@ class NaiveQueue:
         """Node -> the item that the node preempted work for, and the expiry of that reservation."""
         self.campaigns: dict[str, Campaign] = {}
         self.is_held = False
+        self.distrusted: set[str] = set()
 
     # -- entries -----------------------------------------------------------------------------------------------
 
@@ -398,6 +400,10 @@ class NaiveQueue:
                 return self._release_lock(op)
             case ops.RegisterNode():
                 return self._register(op)
+            case ops.DistrustNode():
+                return self._distrust(op)
+            case ops.TrustNode():
+                self.distrusted.remove(op.node_id)
             case ops.Begin():
                 self.begun_index = self.index if epoch != self.epoch else self.begun_index
                 self.epoch = epoch
@@ -796,6 +802,8 @@ class NaiveQueue:
 
     def room(self, op: ops.Claim) -> int:
         """The number of further leases that the claiming node may hold."""
+        if op.node_id in self.distrusted:
+            return 0
         held = sum(1 for item in self.items.values() if item.is_leased and item.grant and is_held_by(item, op.node_id))
         return max(0, min(op.max_items, self.limits.claim_items_max, self.limits.node_leases_max - held))
 
@@ -1103,9 +1111,12 @@ class NaiveQueue:
         item, grant, first = self._finishable("complete", op)
         if first is not None:
             return first
+        if grant.node_id in self.distrusted:
+            raise Refused("wrong_state")
         shown = seen.value if isinstance(seen, Done) else {"spawned": [], "then": None}
         # Spawned items may depend on this item or reuse its unique key.
         state, item.state = item.state, WorkState.COMPLETED
+        newest = self.oldest_first()[-1].seq
         try:
             pointers = [f"/spawn/{n}" for n in range(len(op.spawn))]
             added = self._add_all(op.spawn, pointers, [*shown["spawned"], shown["then"]], item.work_id, op.then)
@@ -1115,6 +1126,8 @@ class NaiveQueue:
         item.result = op.result
         self._note(item, "completed")
         self._finish(item, WorkState.COMPLETED, ("complete", op.token))
+        for _, one in added:
+            one.added_by = grant.node_id if one.seq > newest else one.added_by
         names = [one.work_id for _, one in added]
         then = names.pop() if op.then else None
         grant.answers["complete"] = Done({"status": "completed", "spawned": names, "then": then})
@@ -1274,6 +1287,19 @@ class NaiveQueue:
         for item in changed:
             item.priority = op.priority
         return Done({"status": "set", "count": len(changed)})
+
+    def _distrust(self, op: ops.DistrustNode) -> Done:
+        self.distrusted.add(op.node_id)
+        added = [item for item in self.oldest_first() if item.added_by == op.node_id and not item.is_final]
+        added = [item for item in added if item.created_wall_ms >= op.since_wall_ms]
+        for item in reversed(added):
+            self._cancel_one(item)
+        held = sorted(self.held_by(op.node_id), key=lambda item: item.seq)
+        for item in held:
+            self._note(item, "released")
+            self._free(item, "released")
+            item.progress = None
+        return Done({"status": "distrusted", "released": len(held), "cancelled": len(added)})
 
     def _register(self, op: ops.RegisterNode) -> Done:
         old = self.nodes.get(op.node_id)

@@ -491,6 +491,18 @@ class QueueBesideModel(RuleBasedStateMachine):
                     self.send(ops.Renew(node_id, (ops.LeaseRef(work_id, token, progress),)))
                 self.send(ops.Release(work_id, token), step_ms=step_ms)
 
+    @precondition(lambda self: self.grants)
+    @rule(pick=few, ago_ms=st.sampled_from([WALL_START_MS // 2, 0]), is_late=st.booleans())
+    def distrust_a_holder(self, pick: int, ago_ms: int, is_late: bool) -> None:
+        """It loses its leases and follow-ups, and neither claims nor completes anything until it is trusted."""
+        work_id, token, node_id = self.grant(pick, "same", 0)
+        assert node_id is not None
+        self.send(ops.DistrustNode(node_id, self.wall_ms - ago_ms))
+        self.work(node_id, 1, False, 0)
+        if is_late:
+            self.send(ops.Complete(work_id, token))
+        self.send(ops.TrustNode(node_id))
+
     @rule(work_id=work_ids, pick=st.none() | few, key=keys, held_back=is_held_back)
     def cancel(self, work_id: str, pick: int | None, key: Any, held_back: bool) -> None:
         self.send(ops.Cancel(work_id=self.known_item(work_id, pick)), key, held_back)
