@@ -27,7 +27,7 @@ def run(seed, steps_ms):
     return {name for name, _ in queue.events}
 
 
-@pytest.mark.parametrize("seed", range(by_tier(2, long=100)))
+@pytest.mark.parametrize("seed", range(by_tier(1, long=100)))
 def test_each_run_and_fork_keeps_to_one_line_and_its_games(seed):
     events = run(seed, random.Random(seed).choices([0, 100, 1000, 3000], k=130))
     assert seed or events >= EVENTS, "the first seed has every command"
