@@ -28,7 +28,7 @@ PAGE_DEFAULT = 100
 GENERATION = Integer(1, INTEGER_MAX)
 BODY = Object(
     {
-        "to": Field(GENERATION, "The generation to go on from.", required=True, refers=True),
+        "to": Field(GENERATION, "The generation to go on from.", required=True),
         "keep_games": Field(Boolean(), "Do not exclude the games that later models played."),
         "dry_run": Field(Boolean(), "Only say what would change."),
     }

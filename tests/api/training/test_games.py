@@ -136,7 +136,7 @@ async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
         ("loop", {"board_type": "mine", "epochs": 4}, "use params for mine"),
         ("loop", {"board_type": "mine", "params": {"simulation": 4}}, "did you mean 'simulations'"),
         ("loop", {"board_type": "go", "params": {"size": 9}}, "go has no parameter 'size'"),
-        ("loop", {"board_type": "mine", "model": "best.pt"}, "'best.pt' is not a file's whole SHA-256"),
+        ("loop", {"board_type": "mine", "model": "best.pt"}, "'best.pt' is not a model"),
         ("gauntlet", {"board_type": "mine", "candidate": "gredy"}, "did you mean 'greedy'"),
         ("tournament", {"board_type": "mine", "agents": ["greedy", "mcts-16"]}, "'mcts-16' is not an agent of mine"),
         ("cmaes", {"board_type": "mine"}, "game mine has no tune stage"),
