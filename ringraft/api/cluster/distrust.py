@@ -28,7 +28,7 @@ from ringraft.state.training.outliers import is_outlier, set_aside
 from ringraft.state.view import rfc3339, totals_view
 
 COMMON: Final = {
-    "node_id": Field(NODE_ID, "A worker. It may be gone.", required=True, refers=True),
+    "node_id": Field(NODE_ID, "A worker. It may be gone.", required=True),
     "dry_run": Field(Boolean(), "Only say what would change."),
 }
 BODIES: Final = {

@@ -229,7 +229,7 @@ async def _effect(
 
 def routes() -> list[Route]:
     def one(name: str, summary: str, doc: str) -> Route:
-        example: dict[str, Any] = {"generations": [41, 45]}
+        example: dict[str, Any] = {"node": "w7"}
         return Route("POST", f"/datasets/{{dataset}}/{name}", change, (Role.DEVELOPER,), summary, "training",
                      answers=[Answer(200, "`changed` sums the items that went or came.", shown.ExclusionChanged)],
                      problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "store_unavailable"),
