@@ -17,6 +17,8 @@ ROWS_PER_DAY, ROWS_MAX, DAY_S = 20_000, 512, 86_400
 INTERVALS_S = {"create": 4.5, "delete": 3.0}
 NO_CONTAINER = "Error response from daemon: failed to create task for container: OCI runtime create failed"
 NO_IMAGE = "Error response from daemon: manifest for {} not found: manifest unknown"
+UP_COST, DOWN_COST = 0.004, 0.003
+"""Dollars for a GB that a machine sends, and that it receives."""
 STORAGE_COST = 0.18
 OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
     "eq": operator.eq, "gte": operator.ge, "lte": operator.le, "in": lambda value, values: value in values,
@@ -152,7 +154,7 @@ class VastRoutes:
                 "id": host, "machine_id": host, "gpu_name": model.vast_name, "num_gpus": count,
                 "gpu_ram": model.vram_gb * 1024 - 12, "cpu_cores_effective": 8.0 * count, "cpu_ram": 32768 * count,
                 "dph_base": price, "dph_total": price + STORAGE_COST * disk_gb / 720, "min_bid": price / 2,
-                "storage_cost": STORAGE_COST, "disk_space": 500.0, "inet_up_cost": 0.004, "inet_down_cost": 0.004,
+                "storage_cost": STORAGE_COST, "disk_space": 500.0, "inet_up_cost": UP_COST, "inet_down_cost": DOWN_COST,
                 "cuda_max_good": 13.0 if rank else 12.2, "reliability": 0.99, "duration": 30 * 86400.0,
                 "verified": True, "rentable": True, "rented": False, "geolocation": "this machine",
                 "inet_down": 20.0 if host in self.market.traits["slow"] else 800.0,

@@ -28,6 +28,7 @@ from ringraft.data import download
 from ringraft.data.download import FAULTS, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, StoreError
+from ringraft.data.traffic import Traffic
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -130,6 +131,7 @@ class Transfers:
         self._paces: dict[tuple[str, str], Pace] = {}
         self.synced_bytes = Counter(dict.fromkeys((INPUT, COPY, RESULT), 0))
         """Bytes transferred, by reason."""
+        self.traffic = Traffic()
 
     def _pace(self, method: str, peer: Peer) -> Pace:
         key = method, peer.url
@@ -149,7 +151,8 @@ class Transfers:
         lock = self._fetching.setdefault(sha256, asyncio.Lock())
         async with lock:
             if not await self.files.use(sha256):
-                self.synced_bytes[why] += await self._fetch(sha256, first)
+                size_bytes = await self._fetch(sha256, first)
+                self.synced_bytes[why] += size_bytes
                 if not self.is_durable:
                     self.files.note_elsewhere(sha256)
 
@@ -398,6 +401,7 @@ class Transfers:
             async for part in answer.content.iter_any():
                 piece += part
                 timeout.moved(len(part))
+                self.traffic.count(in_bytes=len(part))
                 if len(piece) > length:
                     raise Refused("the peer sent more bytes than were requested")
         if len(piece) != min(length, int(size) - offset):
@@ -450,6 +454,7 @@ class Transfers:
             except (ValueError, AttributeError) as fault:
                 raise Refused(f"the peer answered HTTP {answer.status} without a JSON object") from fault
         self.synced_bytes[RESULT] += len(piece)
+        self.traffic.count(out_bytes=len(piece))
         if answer.status == 400:
             raise TimeoutError("the piece did not reach the peer in time")
         if answer.status not in (200, 409) or not isinstance(following, int) or not 0 <= following <= size:

@@ -425,10 +425,12 @@ class Pools(Duty):
         if (access := await self._listed_access(site, record)) is None:
             return None
         provider, account = access
+        prices = offer.in_price_per_gb, offer.out_price_per_gb
         intent = RentMachine(
             record.name, node_id, (record.revision, record.requested), micros(offer.price_per_hour), token_id,
             digest_of(credential), offer.id, offer.host, rental.capabilities, rental.purpose, account,
             pool_of(record.order).setup, is_trusted=pool_of(record.order).is_trusted,
+            traffic_prices=None if prices == (None, None) else (micros(prices[0] or 0), micros(prices[1] or 0)),
         )  # fmt: skip
         begun_ms, not_sent = self._clock.monotonic_ms(), MoveMachine(node_id, REFUSED)
         try:

@@ -34,6 +34,7 @@ from ringraft.data.checkpoints import SWEEP_S, CheckpointSweeper
 from ringraft.data.files import Files
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import Store
+from ringraft.data.traffic import LAST_REPORT_S
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.duties.pools import Pools
@@ -310,6 +311,9 @@ class Node:
             await self.worker.stop(drain_s=None if graceful else 0.0, owns_id=self._refusal is None)
         await self.loops.stop()
         if graceful:
+            if self.worker is not None and self._own_client is not None and self._refusal is None:
+                own = self.identity
+                await self.transfers.traffic.report(self._own_client, own.node_id, own.incarnation, LAST_REPORT_S)
             await self.gossip.save_peers()
             if self.voter is not None:
                 await self.voter.transfer_leadership()
@@ -439,6 +443,7 @@ class Node:
         watch_certificate_files(self.channel, self.loops)
         self._start_loops()
         self._run_once_admitted("announce", self.announcer.run)
+        self._run_once_admitted("traffic", self._report_traffic)
         assert self._own_client is not None
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
         if self.worker is not None:
@@ -603,6 +608,12 @@ class Node:
             await loop()
 
         self.loops.continuous(name, run)
+
+    async def _report_traffic(self) -> None:
+        assert self._own_client is not None
+        while True:
+            await asyncio.sleep(self.settings.data.sync_s)
+            await self.transfers.traffic.report(self._own_client, self.identity.node_id, self.identity.incarnation)
 
     async def _start_detection(self) -> None:
         voter = self.voter

@@ -21,10 +21,11 @@ from ringraft.state.pools.machines import (
     cost_of,
     machines_of,
     spend_of,
+    traffic_of,
 )
 from ringraft.state.records import PAUSED, MachineRecord, PoolOrder, PoolRecord
 from ringraft.state.tables import Tables
-from ringraft.state.view import rfc3339
+from ringraft.state.view import rfc3339, traffic_view
 
 BUDGET_WARNED: Final = 0.8
 DELETION_MS: Final = 300_000
@@ -171,6 +172,7 @@ def pool_view(
         "price_per_hour": sum(one.price_micros for one in machines) / MICROS,
         "price_max_per_hour": spec.price_max_per_hour,
         "spend": spend_of(tables, record, wall_ms) / MICROS,
+        "traffic": traffic_view(traffic_of(tables, record)),
         "budget": None if order.budget_micros is None else order.budget_micros / MICROS,
         "not_growing": obstacle_view(verdict),
         "label_prefix": record.label_prefix,
@@ -199,6 +201,7 @@ def _machine_view(tables: Tables, record: PoolRecord, machine: MachineRecord, no
         "items": 0 if machine.state == ENDED else len(tables.indexes.leases.get(machine.node_id, ())),
         "price_per_hour": machine.price_micros / MICROS,
         "spend": cost_of(machine, wall_ms) / MICROS,
+        "traffic": traffic_view(machine.traffic),
         "label": machine.label,
         "provider_id": machine.machine_id or None,
         "host": machine.host or None,

@@ -3,7 +3,7 @@
 from typing import Any, Literal, NotRequired, TypedDict
 
 from ringraft.responses.admin import Distrust
-from ringraft.responses.parts import Digest, Json, Store, Time, VoterStatus
+from ringraft.responses.parts import Digest, Json, Store, Time, Traffic, VoterStatus
 
 NodeState = Literal["alive", "suspect", "dead", "left"]
 RoleName = Literal["open", "reader", "submitter", "developer", "worker", "peer", "admin"]
@@ -37,7 +37,12 @@ class Peer(KnownNode):
     reachable_via: Literal["direct", "relay"]
     drained: bool | None
     distrusted: NotRequired[Distrust]
+    traffic: NotRequired[Traffic]
     out_of_service: NotRequired[list[OutOfService]]
+
+
+class TrafficNoted(TypedDict):
+    status: Literal["added", "exists"]
 
 
 class Event(TypedDict):
@@ -336,6 +341,7 @@ class Machine(KnownNode, Loads):
     leases: int
     work_ids: list[str]
     usage: Usage
+    traffic: Traffic
     gpus: list[MachineGpu]
     out_of_service: list[OutOfService]
 

@@ -30,6 +30,15 @@ class VoterStatus(TypedDict):
     alive: bool
 
 
+class Traffic(TypedDict):
+    """The bytes of files that were received and sent."""
+
+    in_bytes: int
+    out_bytes: int
+    dollars: float | None
+    """The cost of those that had a price; null if none had."""
+
+
 class Digest(TypedDict):
     index: int
     sha256: str

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypedDict
 
-from ringraft.responses.parts import Json, Time
+from ringraft.responses.parts import Json, Time, Traffic
 
 PoolState = Literal["active", "paused", "removing"]
 MachineState = Literal["requested", "queued", "booting", "running", "draining", "deleting", "ended", "refused"]
@@ -25,6 +25,8 @@ class Offer(TypedDict):
     vram_gb: float | None
     location: str
     bid_per_hour: float | None
+    in_price_per_gb: float | None
+    out_price_per_gb: float | None
     is_within_limit: bool
 
 
@@ -48,6 +50,7 @@ class RentedMachine(TypedDict):
     items: int
     price_per_hour: float
     spend: float
+    traffic: Traffic
     label: str
     provider_id: str | None
     host: str | None
@@ -79,6 +82,7 @@ class Pool(TypedDict):
     price_per_hour: float
     price_max_per_hour: float | None
     spend: float
+    traffic: Traffic
     budget: float | None
     not_growing: Obstacle | None
     label_prefix: str

@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from ringraft.responses.parts import Json, Time
+from ringraft.responses.parts import Json, Time, Traffic
 from ringraft.responses.ratings import Interval
 
 
@@ -486,6 +486,7 @@ class LoopUsage(TypedDict, total=False):
     busy_s: dict[str, float]
     dollars: float | None
     unpriced_share: float
+    traffic: Traffic
     ended_at: Time | None
 
 

@@ -7,6 +7,7 @@ from types import FunctionType
 from typing import Any
 
 from ringraft.state import commands as ops
+from ringraft.state import traffic
 from ringraft.state.cluster.decide import audit, credential, distrust, drain, enrolment, limits, node, voter
 from ringraft.state.encoding.versions import COMMANDS
 from ringraft.state.model import Rejected
@@ -52,7 +53,7 @@ _MODULES = (
     *(add, cancel, checkpoint, claim, control, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
-    *(pool, schedule, notice, volume),
+    *(pool, schedule, notice, traffic, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

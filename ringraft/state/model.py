@@ -420,3 +420,15 @@ class Applied:
 
     outcomes: tuple[Outcome, ...]
     events: tuple[Event, ...]
+
+
+Traffic = tuple[int, int, int, int]
+"""(bytes in, bytes out, billionths of a dollar, the bytes that had a price)."""
+NO_TRAFFIC: Traffic = (0, 0, 0, 0)
+TRAFFIC_MAX = 1 << 62
+
+
+def traffic_sum(*parts: Traffic) -> Traffic:
+    """The sum, within what the log can encode."""
+    in_bytes, out_bytes, billionths, priced = (min(TRAFFIC_MAX, sum(each)) for each in zip(*parts, strict=True))
+    return in_bytes, out_bytes, billionths, priced

@@ -36,7 +36,7 @@ class Tables(NoticeTables, Answers, PoolTables):
             setattr(self, name, self.by_kind[tag])
 
     def after_forgetting(self, node_id: str) -> Mapping[RecordId, Any]:
-        return {("pace", node_id): None} if node_id in self.paces else {}
+        return {(kind, node_id): None for kind in ("pace", "traffic") if node_id in self.by_kind[kind]}
 
     def after_copying(self, formation_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
         return pool.of_copy(self, formation_id, at) | notice.of_copy(self)

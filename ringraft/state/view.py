@@ -7,7 +7,7 @@ from typing import Any, Literal, NamedTuple, cast
 
 import msgpack
 
-from ringraft.responses import ratings, training
+from ringraft.responses import parts, ratings, training
 from ringraft.responses.work import (
     Attempt,
     AttemptOutcome,
@@ -30,6 +30,7 @@ from ringraft.state.model import (
     STATE_NAMES,
     HistoryEntry,
     NewItem,
+    Traffic,
     WorkState,
 )
 from ringraft.state.queue.decide.restarts import restarts_of
@@ -61,6 +62,10 @@ def cost_view(cost: Cost) -> ratings.Cost:
         "dollars": dollars(billionths) if priced_ms else None,
         "unpriced_share": round(unpriced_ms / max(1, priced_ms + unpriced_ms), 4),
     }
+
+
+def traffic_view(traffic: Traffic) -> parts.Traffic:
+    return {"in_bytes": traffic[0], "out_bytes": traffic[1], "dollars": dollars(traffic[2]) if traffic[3] else None}
 
 
 def unpacked(packed: bytes | None) -> Any:

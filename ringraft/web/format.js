@@ -64,6 +64,11 @@ export function bytes(value) {
   return `${power > 0 && scaled < 10 ? tenths(scaled) : count(scaled)} ${BYTE_UNITS[power]}`;
 }
 
+export function traffic(moved) {
+  if (!moved || moved.in_bytes + moved.out_bytes === 0) return null;
+  return `${bytes(moved.in_bytes)} in, ${bytes(moved.out_bytes)} out${moved.dollars === null ? "" : `, ${cost(moved.dollars)}`}`;
+}
+
 export function duration(seconds) {
   if (!Number.isFinite(seconds)) return NONE;
   if (seconds === 0) return "0 s";

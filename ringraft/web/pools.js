@@ -2,7 +2,7 @@
 
 import { actionButton } from "./actions.js";
 import { h } from "./dom.js";
-import { capitalize, cost, count, duration, money, NONE, secondsSince, words } from "./format.js";
+import { capitalize, cost, count, duration, money, NONE, secondsSince, traffic, words } from "./format.js";
 import { badge, card, muted, nodeLink, notice, table } from "./widgets.js";
 
 const MACHINES_SHOWN = 50;
@@ -29,6 +29,7 @@ export function poolCard(pool, known) {
       stat("Machines", `${count(pool.machine_count)} of at most ${count(pool.machines_max)}`),
       isPaid && stat("Per hour", money(pool.price_per_hour)),
       isPaid && stat("Spent", `${cost(pool.spend)}${pool.budget === null ? "" : ` of ${cost(pool.budget)}`}`),
+      traffic(pool.traffic) && stat("Traffic", traffic(pool.traffic)),
     ),
     !isTold && h("div.stats", why ? stat("Not growing", sentence(why)) : h("span", "It is renting a machine.")),
     pool.problems.map((one) => h("div.footer", notice(one.is_urgent ? "red" : "amber", sentence(one)))),
@@ -64,6 +65,7 @@ function machineTable({ name, machines, ended }, known, isPaid) {
     ["Items", (machine) => count(machine.items), "number wide"],
     isPaid && ["Per hour", (machine) => money(machine.price_per_hour), "number"],
     isPaid && ["Spent", (machine) => cost(machine.spend), "number"],
+    ["Traffic", (machine) => traffic(machine.traffic) ?? muted(NONE), "number wide"],
     ["Note", (machine) => capitalize(machine.detail) || muted(NONE), "grow"],
   ];
   return [

@@ -8,11 +8,12 @@ from collections import Counter
 import pytest
 
 from chaos.providers.market import Fault
-from chaos.providers.vast import ROWS_PER_DAY
+from chaos.providers.vast import DOWN_COST, ROWS_PER_DAY, UP_COST
 from ringraft.duties import pools as duty
 from ringraft.pools.providers import slurm_commands
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.state import commands as ops
+from ringraft.state.commands import NoteTraffic
 from ringraft.state.pools.machines import MICROS, label_prefix, spend_of
 from tests.breadth import by_tier
 from tests.pools.stand_ins import with_stand_in
@@ -192,3 +193,15 @@ async def test_a_pool_keeps_working_through_an_hour_of_faults_without_a_person(w
     world.done(ops.ControlPool("cheap", "remove"))
     await world.until(lambda: not world.tables.pools, 600)
     assert not market.rentals and len({one.label for one in market.history}) == len(market.history)
+
+
+@simulated
+async def test_traffic_at_the_prices_of_an_offer_of_vast_spends_the_budget(world):
+    await with_stand_in(world)
+    await running(world, 1, budget=0.3)
+    await world.after(600)
+    [name] = world.tables.machines
+    world.done(NoteTraffic(name, (1, 1), 60 * 10**9, 30 * 10**9))
+    assert world.tables.machines[name].traffic[2] == round((60 * DOWN_COST + 30 * UP_COST) * 10**9)
+    await world.until(lambda: not world.states(), 600)
+    assert "budget" in world.tables.pools[next(iter(world.tables.pools))].ended[0].why

@@ -21,7 +21,7 @@ from ringraft.membership.base import Member
 from ringraft.responses import parts
 from ringraft.responses.cluster import ClusterStatus, ClusterSummary, Health, Leadership, Peer
 from ringraft.settings.tree import NodeEntry
-from ringraft.state.view import rfc3339
+from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
 SLICE_MS = 4
@@ -330,6 +330,8 @@ def _peer(call: Call, member: Member) -> Peer:
         view["drained"], view["state"] = call.node.replica.is_drained(member.node_id), shown_state(tables, member)
         if (distrust := tables.distrusts.get(member.node_id.lower())) is not None:
             view["distrusted"] = distrust_view(distrust)
+        if (moved := tables.traffic.get(member.node_id.lower())) is not None:
+            view["traffic"] = traffic_view(moved.traffic)
         if faults := out_of_service(tables, member.node_id):
             view["out_of_service"] = faults
     return view

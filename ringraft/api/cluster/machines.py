@@ -15,9 +15,10 @@ from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, WORK_IDS_MAX, Machine, figure
 from ringraft.responses import cluster
 from ringraft.responses.cluster import Machines, MachineTotals, NodeState, Usage
+from ringraft.state.model import NO_TRAFFIC
 from ringraft.state.pools.machines import is_given_back
 from ringraft.state.tables import Tables
-from ringraft.state.view import rfc3339
+from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
 SPAN_S = 86_400
@@ -50,7 +51,7 @@ def shown_state(tables: Tables, member: Member) -> NodeState:
 def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float]]) -> cluster.Machine:
     member, tables = machine.member, call.node.replica.machine.tables
     leases = tables.indexes.leases.get(member.node_id.lower(), ())
-    distrust = tables.distrusts.get(member.node_id.lower())
+    distrust, moved = tables.distrusts.get(member.node_id.lower()), tables.traffic.get(member.node_id.lower())
     return {
         "node_id": member.node_id,
         "state": shown_state(tables, member),
@@ -68,6 +69,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
         "work_ids": [tables.items[key].spec.work_id for key in islice(leases, WORK_IDS_MAX)],
         "cost_per_hour": machine.cost_per_hour,
         "usage": _added(sums.values()),
+        "traffic": traffic_view(NO_TRAFFIC if moved is None else moved.traffic),
         "gpus": [
             {
                 "index": gpu.index,
@@ -116,7 +118,8 @@ def routes() -> list[Route]:
               doc=f"A GPU is idle below {IDLE_PERCENT} % load or, where the driver reports no load, while no item "
                   "holds it. Its `idle_s` is the time since it was last busy. `usage` and `totals` are the sums of "
                   "the answering voter's samples from `since` on; a machine's times add up those of its GPUs. "
-                  "The costs in `totals` are null unless a node sets `node.cost_per_hour`.",
+                  "The costs in `totals` are null unless a node sets `node.cost_per_hour`. "
+                  "`traffic` counts from when the cluster first knew the node, and is in no other sum.",
               answers=[Answer(200, "The machines, running workers first.", Machines)], query={"span_s": span},
               problems=("rate_limited",), consistency=Consistency.STALE),
     ]  # fmt: skip

@@ -15,6 +15,7 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import (
+    INTEGER_MAX,
     NODE_ID,
     Anything,
     Array,
@@ -38,9 +39,10 @@ from ringraft.membership.wire import (
     BadHeartbeat,
 )
 from ringraft.responses.admin import DrainChanged
-from ringraft.responses.cluster import Heartbeat, Registered
-from ringraft.state.commands import DrainNode, Op, RegisterNode, UndrainNode
+from ringraft.responses.cluster import Heartbeat, Registered, TrafficNoted
+from ringraft.state.commands import DrainNode, NoteTraffic, Op, RegisterNode, UndrainNode
 from ringraft.state.model import Command
+from ringraft.state.traffic import LOOPS_MAX
 from ringraft.tls.trust import authorities_of
 
 _REPORT = {
@@ -69,6 +71,19 @@ HEARTBEAT = Object(
             Array(Object({**_REPORT, "age_s": Field(Number(), required=True)}), HEARD_MAX),
             "The nodes that the sender has heard from.",
             required=True,
+        ),
+    }
+)
+_BYTES = {name: Field(Integer(0, INTEGER_MAX), required=True) for name in ("in_bytes", "out_bytes")}
+TRAFFIC = Object(
+    {
+        "node_id": Field(NODE_ID, required=True),
+        "incarnation": Field(Integer(0, INTEGER_MAX), required=True),
+        "number": Field(Integer(0, INTEGER_MAX), "It rises with each report. A repeat counts once.", required=True),
+        **_BYTES,
+        "loops": Field(
+            Array(Object({"id": Field(String(TEXT_MAX), required=True), **_BYTES}), LOOPS_MAX),
+            "The parts that were for loops.",
         ),
     }
 )
@@ -119,6 +134,16 @@ def _hop_key(call: Call) -> str:
     return call.service.signer.node_key(call.body["node_id"]).hex()
 
 
+async def traffic(call: Call) -> TrafficNoted:
+    """Add the bytes of files that a node has transferred since its last report."""
+    body = call.body
+    call.principal.check_node(body["node_id"])
+    loops = tuple((one["id"], one["in_bytes"], one["out_bytes"]) for one in body.get("loops", ()))
+    op = NoteTraffic(body["node_id"], (body["incarnation"], body["number"]), body["in_bytes"], body["out_bytes"], loops)
+    noted: TrafficNoted = await commit(call, Command(op))
+    return noted
+
+
 async def heartbeat(call: Call) -> Heartbeat:
     """Record a node's heartbeat and return the member list."""
     call.principal.check_node(call.body["node_id"])
@@ -141,6 +166,10 @@ def _membership_routes() -> list[Route]:
               problems=("conflict", "queue_full"), body=REGISTRATION, writes=True,
               body_example={"node_id": "w1", "incarnation": 3, "roles": ["worker"], "work_types": ["selfplay"],
                             "capabilities": {"cpus": 8}, "addresses": ["127.0.0.1:8780"], "version": "0.1.0"}),
+        Route("POST", "/nodes/traffic", traffic, (Role.WORKER, Role.PEER), "Report a node's traffic", "nodes",
+              answers=[Answer(200, "The bytes are counted.", TrafficNoted)], problems=("not_found",), body=TRAFFIC,
+              writes=True,
+              body_example={"node_id": "w1", "incarnation": 3, "number": 1, "in_bytes": 4096, "out_bytes": 512}),
         Route("POST", "/nodes/heartbeat", heartbeat, (Role.WORKER, Role.PEER), "Send a node's heartbeat", "nodes",
               answers=[Answer(200, "The cluster's current membership.", Heartbeat)], body=HEARTBEAT,
               body_example={**REPORT_EXAMPLE, "cluster_id": None, "view": None, "heard": []}),

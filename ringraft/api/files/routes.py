@@ -27,6 +27,7 @@ from ringraft.data.files import DiskFault, Gap
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
+from ringraft.data.traffic import Traffic
 from ringraft.data.transfer import PIECE_TIMEOUT_S, Piece, TransferFailed
 from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded
 from ringraft.responses.parts import Page
@@ -57,13 +58,17 @@ class OpenFile(web.FileResponse):
     The file is addressed by its descriptor, so a symlink that a local job puts in its place is never followed.
     """
 
-    def __init__(self, file: BinaryIO, **options: Any) -> None:
+    def __init__(self, file: BinaryIO, traffic: Traffic, **options: Any) -> None:
         super().__init__(f"/dev/fd/{file.fileno()}", **options)
         self._file = file
+        self._traffic = traffic
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
         with self._file:
-            return await super().prepare(request)
+            writer = await super().prepare(request)
+        if request.method == "GET" and self.status in (200, 206):
+            self._traffic.count(out_bytes=self.content_length or 0)
+        return writer
 
 
 async def read(call: Call) -> Reply | web.StreamResponse:
@@ -73,7 +78,7 @@ async def read(call: Call) -> Reply | web.StreamResponse:
     try:
         if call.service.node_id not in skip:
             headers = _headers(sha256, await files.name(sha256))
-            return OpenFile(await files.open(sha256), headers=headers)
+            return OpenFile(await files.open(sha256), call.node.transfers.traffic, headers=headers)
     except NoSuchFile:
         pass
     sources: list[Read] = []
@@ -121,12 +126,14 @@ async def _proxy(call: Call, sha256: str, source: Read) -> web.StreamResponse:
         return web.Response(status=416, headers=headers | {"Content-Range": f"bytes */{piece.file_bytes}"})
     if byte_range:
         headers["Content-Range"] = f"bytes {first}-{first + len(piece.data) - 1}/{piece.file_bytes}"
+        call.node.transfers.traffic.count(out_bytes=len(piece.data))
         return web.Response(status=206, body=piece.data, headers=headers)
     response = web.StreamResponse(headers=headers)
     response.content_length = size = piece.file_bytes
     await response.prepare(call.request)
     while piece.data:
         await response.write(piece.data)
+        call.node.transfers.traffic.count(out_bytes=len(piece.data))
         if (first := first + len(piece.data)) >= size:
             break
         try:
@@ -168,6 +175,7 @@ async def write(call: Call) -> Uploaded:
     # garbage collection.
     sha256, body, call.body = call.params["sha256"], call.body, None
     first, size = 0, len(body)
+    call.node.transfers.traffic.count(in_bytes=size)
     content_range = call.request.headers.get("Content-Range")
     if content_range is not None:
         found = CONTENT_RANGE.match(content_range)

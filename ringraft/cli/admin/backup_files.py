@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.cli.files.check import in_parallel
-from ringraft.cli.files.data import size
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
+from ringraft.cli.support.sizes import size
 from ringraft.client import ApiError, Client
 from ringraft.client.errors import TransferError
 from ringraft.client.transfer import get_file

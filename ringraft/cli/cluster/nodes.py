@@ -10,6 +10,7 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import format_duration, plural, render
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
+from ringraft.cli.support.sizes import traffic_text
 from ringraft.client.admin import Admin
 from ringraft.client.nodes import Nodes
 
@@ -34,6 +35,7 @@ list_nodes = commands.read(
               "SEEN#": lambda row: format_duration(row["last_seen_s"]), "?VIA": "reachable_via", "DRAINED": "drained",
               "OUT OF SERVICE~": _out_of_service,
               "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",
+              "+TRAFFIC": lambda row: traffic_text(row.get("traffic")),
               "+ADDRESSES": lambda row: ",".join(row["addresses"])}),
     example="node list",
 )  # fmt: skip

@@ -13,6 +13,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, render
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
 from ringraft.client.pools import Pools
@@ -158,11 +159,12 @@ def _print_pool(found: Answer) -> None:
         echo()
         rows = [
             (one["node_id"], one["state"], age(one["changed_at"]), one["items"], _money(one["price_per_hour"]),
-             _money(one["spend"]), one["provider_id"], one["host"], ago(one["requested_at"]), one["detail"])
+             _money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"], one["host"],
+             ago(one["requested_at"]), one["detail"])
             for one in machines
         ]  # fmt: skip
-        columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "SPEND#", "?ID", "?HOST", "?REQUESTED", "NOTE~")
-        print_table(columns, rows)
+        columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "SPEND#")
+        print_table((*columns, "?TRAFFIC", "?ID", "?HOST", "?REQUESTED", "NOTE~"), rows)
 
 
 def _only_repeats(problem: Answer, why: Answer) -> bool:
@@ -182,6 +184,7 @@ def _fields(found: Answer) -> list[tuple[str, Any]]:
         ("machines", f"{counts}; from {found['machines_min']} to {found['machines_max']}"),
         ("price", limit and f"{_money(found['price_per_hour'])} an hour; at most {_money(limit)} for one machine"),
         ("spend", limit and f"{_money(found['spend'])}; budget {_money(budget) or 'none'}"),
+        ("traffic", traffic_text(found.get("traffic"))),
         ("growing", "yes") if why is None else ("not growing", _sentence(why)),
         *(("problem", _sentence(one)) for one in others),
         ("avoided", ", ".join(one["host"] for one in found["avoided"])),

@@ -7,10 +7,9 @@ import click
 from ringraft.cli.files import check, transfer
 from ringraft.cli.support.output import ago, echo_err, format_duration, plural
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
 from ringraft.client.files import Files
-
-UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 @click.group()
@@ -68,15 +67,6 @@ def _print_status(found: Answer) -> None:
         echo_err(f"{store['url']}/{store['folder']}: {held}; {store['unmoved']} wait on the leader's disk; {backup}")
         if store["fault"]:
             echo_err(store["fault"])
-
-
-def size(count: float) -> str:
-    """Format a number of bytes: ``12 KiB``."""
-    for unit in UNITS[:-1]:
-        if count < 1024:
-            return f"{count:.3g} {unit}" if count < 100 else f"{count:.0f} {unit}"
-        count /= 1024
-    return f"{count:.3g} {UNITS[-1]}"
 
 
 SHA256 = click.argument("sha256")

@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import use_text
-from ringraft.cli.files.data import size
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -25,6 +24,7 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confirmation, listed
+from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import exclusions

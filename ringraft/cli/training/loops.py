@@ -16,6 +16,7 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import format_duration, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Commands, Rows
+from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.training import plans
 from ringraft.cli.training.agents import HASH_CHARS
 from ringraft.cli.training.generations import ranges_text
@@ -104,6 +105,7 @@ def _shown(report: Report) -> Report:
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
         "stronger": verdict and verdict_text(verdict),
         "cost": None if report.get("dollars") is None else cost_text(report),
+        "traffic": traffic_text(report.get("traffic")),
     }
 
 
@@ -131,6 +133,8 @@ def _summary(report: Report) -> list[str]:
             lines.append(f"It cost {cost_text(report)}.")
         elif report.get("unpriced_share"):
             lines.append(HOW_TO_PRICE)
+        if traffic := traffic_text(report.get("traffic")):
+            lines.append(f"Its workers' traffic: {traffic}.")
     if trouble := report.get("warning") or (report["state"] == "done" and report.get("first_error")):
         lines.append(f"Warning: {trouble}")
     if report.get("gauntlet"):

@@ -91,6 +91,7 @@ class StoreTransfers(Transfers):
             await self.files.append(source.sha256, offset, offset, b"", source.name)
         async with self._downloads, contextlib.aclosing(source.pieces(offset, PIECE_BYTES)) as pieces:
             async for piece in pieces:
+                self.traffic.count(in_bytes=len(piece))
                 if (await self.files.append(source.sha256, offset, source.size_bytes, piece, source.name)).is_whole:
                     return
                 offset += len(piece)
@@ -146,5 +147,6 @@ class StoreTransfers(Transfers):
                 raise StoreUnavailable(f"file {sha256} cannot be uploaded: {presigned.reason(error)}") from None
             finally:
                 self.synced_bytes[RESULT] += sending.sent_bytes - before
+                self.traffic.count(out_bytes=sending.sent_bytes - before)
         self.files.note_elsewhere(sha256)
         return url

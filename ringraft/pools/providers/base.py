@@ -77,6 +77,9 @@ class Offer:
     location: str = ""
     bid_per_hour: float | None = None
     """For an interruptible machine, the part of the price that is bid."""
+    in_price_per_gb: float | None = None
+    out_price_per_gb: float | None = None
+    """Dollars for the machine's downloads and uploads. None if the provider names no price."""
 
 
 class Phase(StrEnum):

@@ -94,6 +94,9 @@ class _Offer(msgspec.Struct):
     min_bid: Price = 0
     storage_cost: Price = 0
     """Dollars for a GB and a month."""
+    inet_down_cost: Price | None = None
+    inet_up_cost: Price | None = None
+    """Dollars for a GB that the machine downloads or uploads."""
     cpu_cores_effective: float | None = None
     cpu_ram: float | None = None
     geolocation: str | None = None
@@ -285,6 +288,7 @@ class Vast:
             str(one.id), quoted(one.gpu_name), one.num_gpus, round(price, rest.PRICE_DIGITS), str(one.machine_id),
             cpus=one.cpu_cores_effective, memory_gb=one.cpu_ram and round(one.cpu_ram / MB_PER_GB, 1),
             vram_gb=_vram_gb(one), location=quoted(one.geolocation or ""), bid_per_hour=bid,
+            in_price_per_gb=one.inet_down_cost, out_price_per_gb=one.inet_up_cost,
         )  # fmt: skip
 
     async def _instances(self) -> list[_Instance]:

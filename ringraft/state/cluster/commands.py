@@ -261,3 +261,16 @@ def founding_id(formation_id: str) -> str:
 
 VOTER_CHANGES = (FormVoters, AdmitVoter, AddLearner, RemoveVoter)
 """The commands that change the voter configuration."""
+
+
+@command("note_traffic", since=8)
+class NoteTraffic(Op):
+    """Add the bytes of files that a node has transferred since its last report. Result: ``{status: added|exists}``."""
+
+    node_id: str
+    report: tuple[int, int]
+    """(incarnation, number). A report counts only if this is higher than the last one's."""
+    in_bytes: int
+    out_bytes: int
+    loops: tuple[tuple[str, int, int], ...] = ()
+    """(loop id, in, out): the parts that were for loops."""

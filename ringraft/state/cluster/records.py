@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
-from ringraft.state.model import BASELINE, Since, Stored, stored
+from ringraft.state.model import BASELINE, Since, Stored, Traffic, stored
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import DistrustRecord
 from ringraft.state.queue.tables import QueueTables
@@ -103,10 +103,22 @@ class ConfiguredRecord(Stored):
     """The index of the entry that changed them."""
 
 
+@stored("traffic", key=lambda one: one.node_id, since=8)
+class TrafficRecord(Stored):
+    """The files that a node has transferred. The record goes with the node's."""
+
+    node_id: str
+    """In lower case."""
+    report: tuple[int, int]
+    """As in its newest ``NoteTraffic``."""
+    traffic: Traffic
+
+
 class ClusterTables(QueueTables):
     voters: dict[str, VoterRecord]
     """Voters and learners; empty until the cluster is formed."""
     tokens: dict[str, TokenRecord]
+    traffic: dict[str, TrafficRecord]
     audit: dict[int, AuditRecord]
     """The audit trail, oldest first."""
     configured: dict[str, ConfiguredRecord]

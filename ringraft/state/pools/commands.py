@@ -49,6 +49,7 @@ class RentMachine(Op):
     setup: str = ""
     is_trusted: Annotated[bool, Since(8, is_hint=True)] = False
     """Whether the machine gets a trusted token."""
+    traffic_prices: Annotated[tuple[int, int] | None, Since(8, is_hint=True)] = None
 
 
 @command("note_machine", since=7)

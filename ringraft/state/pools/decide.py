@@ -14,7 +14,7 @@ from ringraft.state.cluster.commands import CreateToken
 from ringraft.state.cluster.decide import credential, enrolment
 from ringraft.state.cluster.records import JOIN
 from ringraft.state.matching import capabilities_fault, requirements_fault
-from ringraft.state.model import Done, Rejected
+from ringraft.state.model import Done, Rejected, traffic_sum
 from ringraft.state.pools import commands as ops
 from ringraft.state.pools.machines import (
     DELETING,
@@ -33,6 +33,7 @@ from ringraft.state.pools.machines import (
     label_prefix,
     label_prefix_of,
     machines_of,
+    traffic_of,
 )
 from ringraft.state.pools.records import MachineRecord, PoolRecord, PoolTables, Setback
 from ringraft.state.queue.decide.control import key_lifetime
@@ -144,10 +145,11 @@ def rent(tables: PoolTables, op: ops.RentMachine, at: EntryContext) -> Decision 
     join = CreateToken(op.token_id, op.sha256, JOIN, op.node_id, by=f"pool:{op.pool}", uses=1, is_trusted=op.is_trusted)
     if isinstance(token := credential.create(tables, join, at), Rejected):
         return token
+    prices = op.traffic_prices
     machine = MachineRecord(
         op.node_id, op.pool, pool.label_prefix + op.node_id, REQUESTED, op.price_micros, at.wall_ms, at.wall_ms,
         pool.revision, op.offer, op.host, op.capabilities, op.purpose, account=op.account[-FINGERPRINTS_MAX:],
-        setup=op.setup,
+        setup=op.setup, traffic_prices=None if prices is None else (_price(prices[0]), _price(prices[1])),
     )  # fmt: skip
     data = {"pool": op.pool, "node_id": op.node_id, "price_per_hour": op.price_micros / MICROS}
     records = {**token.records, ("machine", op.node_id): machine}
@@ -299,6 +301,7 @@ def move(tables: PoolTables, op: ops.MoveMachine, at: EntryContext) -> Decision 
         cost = cost_of(machine, at.wall_ms)
         ended = (*pool.ended, replace(machine, capabilities=b"", purpose=b""))[-ENDED_MAX:]
         pool = replace(pool, spent_micros=min(SPENT_MICROS_MAX, pool.spent_micros + cost), ended=ended)
+        pool = replace(pool, traffic=traffic_sum(pool.traffic, machine.traffic))
         events.append(("MACHINE_ENDED", {"pool": pool.name, "node_id": op.node_id, "why": why, "spend": cost / MICROS}))
     records["pool", pool.name] = pool
     if pool.state == REMOVING and op.state in (ENDED, REFUSED) and len(machines_of(tables, pool.name)) == 1:
@@ -388,6 +391,6 @@ def of_copy(tables: PoolTables, formation_id: str, at: EntryContext) -> dict[Rec
         )
         spent = min(SPENT_MICROS_MAX, pool.spent_micros + sum(cost_of(one, at.wall_ms) for one in machines))
         prefix = label_prefix_of(formation_id)
-        pool = replace(pool, home=(), hold="", sightings=())
+        pool = replace(pool, home=(), hold="", sightings=(), traffic=traffic_of(tables, pool))
         records["pool", name] = replace(pool, state=PAUSED, why=why, spent_micros=spent, label_prefix=prefix)
     return records

@@ -1,7 +1,8 @@
 """Reads pools: their machines, their labels and what they have spent.
 
 Money is in millionths of a dollar. A machine counts at its highest known price, from its request until the provider's
-list has confirmed its end. So the spend is at least what the provider bills for machines and disks.
+list has confirmed its end. So the spend is at least what the provider bills for machines and disks. The files that
+a machine's worker reports are added, if its offer had prices for traffic.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import hashlib
 from typing import Final
 
 from ringraft.state.matching import unpack_map
+from ringraft.state.model import Traffic, traffic_sum
 from ringraft.state.pools.records import MachineRecord, PoolRecord, PoolTables
 
 POOLS_SINCE: Final = 7
@@ -52,7 +54,12 @@ def cost_of(machine: MachineRecord, wall_ms: int) -> int:
     if machine.state == REFUSED:
         return 0
     until_ms = machine.changed_wall_ms if machine.state == ENDED else wall_ms
-    return -(-machine.price_micros * max(0, until_ms - machine.requested_wall_ms) // HOUR_MS)
+    rent = -(-machine.price_micros * max(0, until_ms - machine.requested_wall_ms) // HOUR_MS)
+    return rent + -(-machine.traffic[2] // 1000)
+
+
+def traffic_of(tables: PoolTables, pool: PoolRecord) -> Traffic:
+    return traffic_sum(pool.traffic, *(one.traffic for one in tables.machines.values() if one.pool == pool.name))
 
 
 def spend_of(tables: PoolTables, pool: PoolRecord, wall_ms: int) -> int:

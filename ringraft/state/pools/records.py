@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from ringraft.state.cluster.records import ClusterTables
-from ringraft.state.model import Stored, record, stored
+from ringraft.state.model import NO_TRAFFIC, Since, Stored, Traffic, record, stored
 from ringraft.state.queue.records import ACTIVE
 
 
@@ -55,6 +57,9 @@ class MachineRecord(Stored):
     """The fingerprints by which the account that rented it is known. Only that account's list can confirm its end."""
     setup: str = ""
     """A hash of the fields of pool.yaml that it was started with."""
+    traffic_prices: Annotated[tuple[int, int] | None, Since(8)] = None
+    """Per GB in and out, if its offer named them."""
+    traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
 
 
 @record
@@ -108,6 +113,8 @@ class PoolRecord(Stored):
     """``pools.MOVED`` or ``pools.RIVAL`` while another cluster may have the same label. Resuming ends it."""
     sightings: tuple[int, ...] = ()
     """When the last lists were begun that showed new machines which only another cluster should have asked for."""
+    traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
+    """That of all its ended machines. ``spent_micros`` includes its cost."""
 
 
 class PoolTables(ClusterTables):

@@ -36,9 +36,13 @@ def placed(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEve
         for old, new in (changes if tables.version >= PLACEMENT_SINCE else ())
         if new.spec.new.work_type == TRAINING and (new.spec.new.span is not None or new.spec.new.has_state)
         if not new.spec.new.gang_size
-        if (new.is_leased and (old is None or not old.is_leased))
+        if (new.is_leased and (old is None or _token(old) != _token(new)))
         or (new.is_ready and new.grant is None and (old is None or not old.is_ready))
     ]
+
+
+def _token(item: Item) -> int | None:
+    return None if item.grant is None else item.grant.token
 
 
 def follow(tables: TrainingTables, changed: Item, at: EntryContext) -> Decision | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
-from ringraft.state.model import Since, Span, Stored, Sums, WindowSize, record, stored
+from ringraft.state.model import NO_TRAFFIC, Since, Span, Stored, Sums, Traffic, WindowSize, record, stored
 from ringraft.state.queue.records import ACTIVE, PAUSED
 from ringraft.state.schedules.records import ScheduleTables
 
@@ -232,6 +232,7 @@ class UsageRecord(Stored):
     busy_ms: tuple[int, ...] = (0, 0, 0)
     """The time of all attempts at self-play, trainings and matches."""
     cost: Cost = (0, 0, 0)
+    traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
 
 
 @stored("pace", key=lambda one: one.node_id.lower())

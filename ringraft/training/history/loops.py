@@ -17,7 +17,7 @@ from ringraft.state.training.datasets import games_of, size_of, window_of
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id
-from ringraft.state.view import cost_view, rfc3339, seconds
+from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import loop
@@ -73,6 +73,7 @@ def loop_view(
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         **cost_view(usage.cost),
+        "traffic": traffic_view(usage.traffic),
         "settings": {key: value for key, value in config.items() if key in changeable and key != "params"},
         "changes": unpacked_map(record.changes),
         "created_at": rfc3339(record.created_wall_ms),

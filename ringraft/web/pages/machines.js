@@ -4,7 +4,7 @@ import { actionButton } from "../actions.js";
 import { href, hrefWith } from "../address.js";
 import { serviceText } from "../attention.js";
 import { h } from "../dom.js";
-import { count, duration, money, NONE, percent, plural, secondsSince, tenths } from "../format.js";
+import { count, duration, money, NONE, percent, plural, secondsSince, tenths, traffic } from "../format.js";
 import { busyChart, busyPercent, gpuName, isUp, JOIN_COMMAND, loadMachines } from "../gpus.js";
 import { poolCard } from "../pools.js";
 import {
@@ -174,6 +174,7 @@ function machineCard(machine) {
       items,
       load,
       cost,
+      traffic(machine.traffic) && stat("Traffic", traffic(machine.traffic)),
     ),
     (machine.out_of_service ?? []).map((one) => h("div.footer", notice("red", serviceText(one)))),
     machine.distrusted && h("div.footer", notice("red", distrustText(machine.distrusted))),

@@ -6,6 +6,7 @@ import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import {
+  bytes,
   cost,
   count,
   duration,
@@ -16,6 +17,7 @@ import {
   record,
   shortHash,
   signed,
+  traffic,
   words,
 } from "../format.js";
 import { configOf, isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
@@ -154,6 +156,11 @@ function loop(report) {
           "Cost",
           cost(report.dollars),
           report.unpriced_share > 0 && "without the machines that have no price",
+        ],
+        report.traffic?.in_bytes + report.traffic?.out_bytes > 0 && [
+          "Traffic",
+          bytes(report.traffic.in_bytes + report.traffic.out_bytes),
+          traffic(report.traffic),
         ],
       ),
       verdict && verdictLine(verdict),

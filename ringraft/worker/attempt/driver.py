@@ -19,6 +19,7 @@ from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
+from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
@@ -217,6 +218,7 @@ class Attempt:
         }
         span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
         trace.serve(span.context)
+        CAUSE.set(self.work_id)
         try:
             with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle):
                 while self.state.phase is not Phase.DONE:

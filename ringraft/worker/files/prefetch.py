@@ -12,10 +12,11 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from ringraft.client import ClientError
+from ringraft.data.traffic import CAUSE
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.reporting.reports import Cluster
 
@@ -43,9 +44,9 @@ class Candidates:
 
 
 async def prefetch_models(
-    in_use: Callable[[], Collection[str]], cluster: Cluster, staging: Staging, *, every_s: float
+    in_use: Callable[[], Mapping[str, str]], cluster: Cluster, staging: Staging, *, every_s: float
 ) -> None:
-    """Look for new models ``every_s``, until cancelled. ``in_use`` returns the input files of the running self-play."""
+    """Look for new models ``every_s``, until cancelled. ``in_use`` returns the running self-play by input file."""
     variant_of: dict[str, str] = {}
     """By model in use. The cluster stops listing a model some time after it is replaced."""
     fetched: set[str] = set()
@@ -62,10 +63,12 @@ async def prefetch_models(
         variant_of |= {model: row["config"] for row in rows for model in (row["model"], *row.get("trained", ()))}
         variant_of = {model: variant for model, variant in variant_of.items() if model in used}
         played = [row for row in rows if row["config"] in variant_of.values()]
-        wanted = [row["model"] for row in played]
-        wanted += [new for row in played for new in candidates[row["config"]].worth_fetching(row)]
+        wanted = {row["model"]: row["config"] for row in played}
+        wanted |= {new: row["config"] for row in played for new in candidates[row["config"]].worth_fetching(row)}
+        item_of = {variant: used[model] for model, variant in variant_of.items()}
         fetched.intersection_update(wanted)
-        for model in wanted:  # One at a time, so that a candidate does not delay a best model.
+        for model, variant in wanted.items():  # One at a time, so that a candidate does not delay a best model.
+            CAUSE.set(item_of[variant])
             with contextlib.suppress(OSError):  # An item that needs the model reports the error.
                 if model and model not in fetched and not await staging.try_fetch([model]):
                     fetched.add(model)

@@ -25,6 +25,7 @@ from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
+from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
@@ -61,8 +62,8 @@ class Windows:
         self._running: defaultdict[str, list[int]] = defaultdict(list)
         self._recent: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=WINDOWS_KEPT))
         """Like ``_running``: by dataset, the time of each window's oldest file."""
-        self._followed: dict[str, tuple[int, int, float]] = {}
-        """By dataset: the position of the first item that is not fetched, its ``born``, and until when to go on."""
+        self._followed: dict[str, tuple[int, int, float, str]] = {}
+        """By dataset: the position of the first unfetched item, its ``born``, until when to go on, and for what."""
         self._evicting = threading.Lock()
 
     @property
@@ -100,7 +101,8 @@ class Windows:
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note)
             for some in _steps([file for file in new if file[0] not in missing]):
                 paths |= await in_thread(_placed, self._staging, directory, some)
-        self._followed[key] = dataset["window"]["end"], dataset["window"]["born"], time.monotonic() + FOLLOWED_S
+        window = dataset["window"]
+        self._followed[key] = window["end"], window["born"], time.monotonic() + FOLLOWED_S, CAUSE.get()
         if not paths:
             reason = next(iter(missing.values()), "it was deleted")
             raise TransferFailed(f"no node has any of the {len(files)} files of the window: {reason}")
@@ -118,7 +120,8 @@ class Windows:
                     await self._fetch_new(key)
 
     async def _fetch_new(self, key: str) -> None:
-        first, born, until_s = known = self._followed[key]
+        first, born, until_s, training = known = self._followed[key]
+        CAUSE.set(training)
         try:
             page = await self._cluster.get(f"/datasets/{key}/items", params={"first": str(first), "born": str(born)})
         except ApiError as error:
@@ -131,7 +134,7 @@ class Windows:
         if self._followed[key] is known:
             # Excluded items are not listed. A voter of release 0.3 has none, and gives no positions.
             last = page["items"][-1].get("position", first + len(page["items"]) - 1) if page["items"] else first - 1
-            self._followed[key] = page["next"] or last + 1, born, until_s
+            self._followed[key] = page["next"] or last + 1, born, until_s, training
             if time.monotonic() > until_s:
                 del self._followed[key]
 

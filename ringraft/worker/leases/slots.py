@@ -62,8 +62,9 @@ class Slots:
         for claimed, (item, executor) in zip(taken, items, strict=True):
             self._begin(item, executor, claimed.asked_s + self._renew_s)
 
-    def selfplay_inputs(self) -> set[str]:
-        return {name for attempt in self.attempts.values() if attempt.is_selfplay for name in attempt.inputs}
+    def selfplay_inputs(self) -> dict[str, str]:
+        """The id of an item that has it, by input file."""
+        return {name: one.work_id for one in self.attempts.values() if one.is_selfplay for name in one.inputs}
 
     def recall(self, token: int) -> None:
         """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ringraft.cli.files.data import size
 from ringraft.cli.main import _run, ringraft
+from ringraft.cli.support.sizes import size
 from tests.cli.fake_node import FakeNode
 
 NAME = "ab" * 32

@@ -181,6 +181,7 @@ EVERY_OP_SINCE_7 = (
 """The commands that version 7 introduced or gave a new field."""
 
 EVERY_OP_SINCE_8 = (
+    ops.NoteTraffic("w1", (3, 1), 4096, 512, (("loop-1", 4096, 0),)),
     ops.RollBack("nim_2p:a", 40, True, "ada"),
     ops.RecallGenerations("nim_2p", ((1, bytes(32), 5, "t", b""),), b""),
     ops.MoveSchedule("nightly", 5, 9000, 8000),
@@ -406,6 +407,8 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
 
 
 LOG_SINCE_8 = (
+    ops.NodeStatus("w8", 1, up=True),
+    ops.NoteTraffic("w8", (1, 1), 4096, 512),
     ops.MarkOutlier("w3", 5, "it lost every game"),
     ops.PromoteModel("numbered_2p", bytes(32)),
     ops.ImportGames("nim_2p", "x", bytes(32), 0, ((5, 2, 40, ()),), origins=(("g1", "w7", b"", 0, None),)),

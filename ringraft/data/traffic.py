@@ -1,0 +1,59 @@
+"""Counts the bytes of files that this node receives and sends, and reports them to the cluster."""
+
+from __future__ import annotations
+
+import logging
+from contextvars import ContextVar
+from typing import Any, Final
+
+from ringraft.client import Client, ClientError
+from ringraft.state.model import LOOP_PREFIX
+from ringraft.state.traffic import LOOPS_MAX
+from ringraft.state.training.loops import loop_id_of
+
+log = logging.getLogger(__name__)
+
+PATH: Final = "/nodes/traffic"
+LAST_REPORT_S: Final = 1.0
+"""How long a stopping node tries to report."""
+
+CAUSE: ContextVar[str] = ContextVar("cause", default="")
+"""The id of the item for which the current task transfers files. It tells the loop that they count for."""
+
+
+class Traffic:
+    """The bytes that the cluster has not heard of. A report is repeated unchanged until it is acknowledged."""
+
+    def __init__(self) -> None:
+        self._counts: dict[str, list[int]] = {}
+        """[in, out] by loop; what is of none has an empty key."""
+        self._report: dict[str, Any] | None = None
+        self._number = 0
+
+    def count(self, *, in_bytes: int = 0, out_bytes: int = 0) -> None:
+        loop_id = loop_id_of(cause) if (cause := CAUSE.get().lower()).startswith(LOOP_PREFIX) else ""
+        is_listed = loop_id in self._counts or len(self._counts) < LOOPS_MAX
+        counts = self._counts.setdefault(loop_id if is_listed else "", [0, 0])
+        counts[0] += in_bytes
+        counts[1] += out_bytes
+
+    async def report(self, cluster: Client, node_id: str, incarnation: int, deadline_s: float | None = None) -> None:
+        """Send what is new, if anything. Voters of release 0.3 refuse it, so it waits for their upgrade."""
+        if self._report is None and self._counts:
+            counts, self._counts, self._number = self._counts, {}, self._number + 1
+            self._report = {
+                "node_id": node_id,
+                "incarnation": incarnation,
+                "number": self._number,
+                "in_bytes": sum(one[0] for one in counts.values()),
+                "out_bytes": sum(one[1] for one in counts.values()),
+                "loops": [
+                    {"id": name, "in_bytes": one[0], "out_bytes": one[1]} for name, one in counts.items() if name
+                ],
+            }
+        if self._report is not None:
+            try:
+                await cluster.post(PATH, self._report, deadline_s=deadline_s)
+                self._report = None
+            except ClientError as error:
+                log.debug("cannot report this node's traffic action=traffic_waits error=%s", error)
