@@ -52,8 +52,11 @@ main()
 """
 WORKER_EXTRAS: Final = ("selfplay", "s3", "otel")
 """The extras that are served if they are installed. PyTorch is the image's own: it must fit the GPU's driver."""
+DEFERRED: Final = ("apprise", "cmaes", "numpy", "obstore", "open-spiel")
+"""A worker starts without these and what only they need. Its own process must never import one, or it would block."""
 REQUIREMENT: Final = re.compile(r"([\w.-]+)\s*(?:\[([^\]]*)\])?")
 EXTRA: Final = re.compile(r"""extra\s*==\s*['"]([^'"]+)""")
+MODULE: Final = re.compile(r"^([A-Za-z]\w*)(?:/|\.py,|\.(?:[\w-]+\.)?so,)", re.MULTILINE)
 COMPRESSION: Final = 1
 """The fastest level, because the first machine waits for it, and the voter has other work."""
 FREE_BYTES_MIN: Final = 1024**3
@@ -80,6 +83,10 @@ class Release:
     package: bytes = field(repr=False)
     dependencies: Distributions
     pip: Distributions | None
+    start: Distributions
+    deferred: Distributions
+    """These two are ``dependencies``, which installers of earlier releases download whole."""
+    deferred_modules: tuple[str, ...]
 
     @property
     def package_name(self) -> str:
@@ -126,12 +133,18 @@ def describe() -> Release:
     package = io.BytesIO()
     _pack({f"ringraft/{name}": path for name, path in paths.items()}, package, threading.Event())
     extras = [needed for needed in map(requirements, WORKER_EXTRAS) if all(map(_installed, needed))]
-    dependencies = _closure([*requirements(None), *(one for needed in extras for one in needed)])
+    wanted = [*requirements(None), *(one for needed in extras for one in needed)]
+    dependencies, start = (
+        _closure(wanted),
+        _closure(one for one in wanted if REQUIREMENT.findall(one)[0][0] not in DEFERRED),
+    )
+    deferred = tuple(one for one in dependencies if one.name not in {first.name for first in start})
     pip = _closure(["pip"])
     release_id = content_id(__version__, {name: path.read_bytes() for name, path in paths.items()})
     return Release(
-        release_id, package.getvalue(), _named("dependencies", dependencies), _named("pip", pip) if pip else None
-    )
+        release_id, package.getvalue(), _named("dependencies", dependencies), _named("pip", pip) if pip else None,
+        _named("start", start), _named("deferred", deferred), tuple(sorted(_modules_of(deferred) - _modules_of(start))),
+    )  # fmt: skip
 
 
 def pack(distributions: Distributions, directory: Path, stopped: threading.Event) -> Path:
@@ -190,6 +203,11 @@ def _closure(wanted: Iterable[str]) -> tuple[importlib.metadata.Distribution, ..
 def _named(kind: str, found: tuple[importlib.metadata.Distribution, ...]) -> Distributions:
     text = " ".join([platform_tag(), *(f"{one.name}=={one.version}" for one in found)])
     return Distributions(f"{kind}-{hashlib.sha256(text.encode()).hexdigest()[:12]}", found)
+
+
+def _modules_of(found: Iterable[importlib.metadata.Distribution]) -> set[str]:
+    """Return the names of the distributions' top-level modules."""
+    return {name for one in found for name in MODULE.findall(one.read_text("RECORD") or "")}
 
 
 def _files_of(distribution: importlib.metadata.Distribution) -> dict[str, Path]:

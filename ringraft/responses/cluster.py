@@ -376,6 +376,10 @@ class Release(TypedDict):
     fault: str | None
     package: str | None
     dependencies: str | None
+    start: str | None
+    deferred: str | None
+    """The two parts of `dependencies`: what a worker needs to start, and the rest."""
+    deferred_modules: list[str]
     pip: str | None
     python: str
     platform: str

@@ -31,7 +31,10 @@ PROGRAM = (
     "    json.dump({'result': {'python': sys.executable, 'token': os.getenv('RINGRAFT_JOIN_TOKEN')}}, file)"
 )
 SYSTEM_PYTHON = Path(f"/usr/bin/python3.{sys.version_info.minor}")
-EXECUTORS = {"echo": {"command": ["python3", "-c", PROGRAM]}}
+EXECUTORS = {
+    "echo": {"command": ["python3", "-c", PROGRAM]},
+    "add": {"command": ["python", "-c", "import numpy.linalg; assert numpy.linalg.norm([3, 4]) == 5"]},
+}
 
 
 @pytest.fixture(scope="module")
@@ -153,6 +156,12 @@ def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_clus
     work_id = cluster.add(work_type="echo")
     eventually(lambda: cluster.item(work_id)["state"] == "COMPLETED", SLOW_S)
     assert cluster.item(work_id)["result"] == {"python": str(machine.home / "bin" / "python3"), "token": None}
+
+    # The image has no "python", so that one is the release's.
+    assert not list(machine.releases()[0].rglob("numpy"))
+    work_id = cluster.add(work_type="add", max_attempts=1)
+    eventually(lambda: cluster.item(work_id)["state"] in ("COMPLETED", "FAILED"), SLOW_S)
+    assert cluster.item(work_id)["error"] is None and list(machine.releases()[0].rglob("numpy"))
 
     for name in ("cmdline", "environ"):
         assert made["token"] not in Path(f"/proc/{machine.process.pid}/{name}").read_text()

@@ -31,6 +31,7 @@ from ringraft.release.line import LINE_CHARS_MAX, start_command
 from tests.integration.cluster import meanwhile
 from tests.node.processes import ROOT
 from tests.tls.kit import CertificateDirectory
+from tests.waiting import eventually
 
 ADDRESSES = tuple(f"voter-{number}.training.example.org:8770" for number in range(5))
 TOKEN = JoinToken(
@@ -77,6 +78,32 @@ def test_the_release_has_the_packages_files_and_nothing_else():
     assert packed == wanted | {f"ringraft/{name}" for name in archives.CARRIED}
     names = {one.name.lower() for one in release.dependencies.found}
     assert {"aiohttp", "yarl", "open-spiel"} <= names and not names & {"pytest", "asyncssh", "torch", "ringraft"}
+    first, later = ({one.name.lower() for one in part.found} for part in (release.start, release.deferred))
+    assert first | later == names and "aiohttp" in first and {"numpy", "scipy", "open-spiel"} <= later - first
+    assert {"numpy", "pyspiel", "open_spiel", "cmaes"} <= set(release.deferred_modules)
+
+
+def test_a_program_whose_deferred_package_no_voter_has_fails_and_a_later_one_gets_it_from_another_release(tmp_path):
+    def installed(name):
+        directory = tmp_path / "releases" / f"{name}-{PLATFORM}"
+        install._create_environment(directory)
+        install._defer(directory, ["large"])
+        (directory / "release.json").write_text(json.dumps({"release": name, "deferred": "deferred-1"}))
+        return install.Installed(name, install._python(directory), None)
+
+    def run():
+        command = [current.python, "-I", "-c", "from large.part import VALUE; print(VALUE)"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as program:
+            eventually(current.is_awaited)
+            Releases(tmp_path, SimpleNamespace(offers=tuple)).complete(current)
+            return program.communicate()[0]
+
+    current, other = installed("new"), installed("old").python.parents[1]
+    assert "ImportError: this machine could not download large" in run()
+    (other / "packages" / "large").mkdir(parents=True)
+    (other / "packages" / "large" / "part.py").write_text("VALUE = 7")
+    install.link(other / "deferred", "packages")
+    assert run().endswith("\n7\n")
 
 
 def test_a_file_that_lies_in_the_package_is_not_served(tmp_path, monkeypatch):

@@ -128,6 +128,9 @@ async def manifest(call: Call) -> Release:
         "platform": archives.platform_tag(),
         "package": release.package_name if release else None,
         "dependencies": release.dependencies.name if release else None,
+        "start": release.start.name if release else None,
+        "deferred": release.deferred.name if release else None,
+        "deferred_modules": list(release.deferred_modules) if release else [],
         "pip": release.pip.name if release and release.pip else None,
         "voters": voter_addresses(call.node),
         "authorities": authorities_of(call.node.channel),
@@ -143,7 +146,8 @@ async def archive(call: Call) -> web.StreamResponse:
     release = await packer.get("package", archives.describe, call.left_s())
     if name == release.package_name:
         return await _send(call, io.BytesIO(release.package))
-    wanted = next((one for one in (release.dependencies, release.pip) if one and one.name == name), None)
+    parts = release.dependencies, release.start, release.deferred, release.pip
+    wanted = next((one for one in parts if one and one.name == name), None)
     if wanted is None:
         raise Problem("not_found", f"this voter has no archive {name}; GET /release lists its archives")
     directory = Path(call.node.settings.node.data_dir) / DIRECTORY

@@ -1,14 +1,17 @@
 """Installs a voter's release beside the machine's own packages, without changing them.
 
 The dependencies are the voter's own files if they run here. Otherwise pip installs the release's hash-pinned locks from
-the machine's package index.
+the machine's package index. Of the voter's files, only those that a worker needs to start are downloaded at first
+(``deferred``).
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import gzip
 import http.client
+import importlib.resources
 import importlib.util
 import json
 import os
@@ -23,19 +26,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
+from ringraft.fleet.bare.deferred import LINK, PACKAGES, STAND_INS, WANTED
 from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
 from ringraft.fleet.onhost.packages import LOCKS, install_lock, link_or_copy
-from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, run, write
+from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, link, run, write
 from ringraft.release.stub import pause, say
 
 PLATFORM = str(sysconfig.get_config_var("SOABI"))
 RESUME_PAUSES_S = (1, 2, 4, 8, 15)
 """The pauses before a download that has broken off is resumed, as long as nothing more arrives."""
 CHECK_S = 600
-CHECK = """
-import importlib.util, ringraft.cli.worker, ringraft.node.run, numpy
+CHECK_START = "import ringraft.cli.worker, ringraft.node.run"
+CHECK = f"""
+{CHECK_START}, importlib.util, numpy
 for name in ("pyspiel", "obstore"):
     importlib.util.find_spec(name) and importlib.import_module(name)
 """
@@ -52,6 +57,13 @@ class Installed:
     release: str
     python: Path
     hold: IO[bytes]
+
+    def is_awaited(self) -> bool:
+        """Whether a program waits for the deferred packages."""
+        try:
+            return (self.python.parents[1] / WANTED).stat().st_size > 0
+        except OSError:
+            return False
 
 
 class Releases:
@@ -77,6 +89,37 @@ class Releases:
                 return _held(directory)
         except OSError as error:
             raise Refused("install", f"cannot install into {self._here.releases}: {error}") from None
+
+    def complete(self, installed: Installed) -> None:
+        """Install the deferred packages if that is possible, and end the programs' wait for them."""
+        environment = installed.python.parents[1]
+        try:
+            with self._lock():
+                if (environment / LINK).resolve().name != PACKAGES:
+                    self._add_deferred(environment)
+        except (Unavailable, Refused, OSError) as error:
+            say(f"the deferred packages of {installed.release} are not installed: {error}")
+        with contextlib.suppress(OSError):
+            os.truncate(environment / WANTED, 0)
+
+    def _add_deferred(self, environment: Path) -> None:
+        packages, name = environment / PACKAGES, _note(environment.parent)["deferred"]
+        shutil.rmtree(packages, ignore_errors=True)
+        others = ((one / "venv" / LINK).resolve() for one in self._having("deferred", name))
+        if same := [one for one in others if one.name == PACKAGES]:
+            shutil.copytree(same[0], packages, copy_function=link_or_copy)
+        else:
+            offer = next((one for one in self._voters.offers() if one.manifest.get("deferred") == name), None)
+            if offer is None:
+                raise Unavailable("no voter that answers has them; after an upgrade, drain this worker to move it on")
+            packages.mkdir()
+            self._unpack(offer, "deferred", packages)
+        link(environment / LINK, PACKAGES)
+
+    def _having(self, field: str, archive: str) -> list[Path]:
+        """Return the installed releases that have the files of this archive."""
+        notes = self._here.releases.glob(f"*-{PLATFORM}/release.json")
+        return [note.parent for note in notes if _note(note.parent).get(field) == archive]
 
     def newest(self, *, but: str = "") -> Installed | None:
         """Return the release that was installed last for this Python, other than ``but``."""
@@ -105,30 +148,33 @@ class Releases:
 
     def _build(self, offer: Offer, directory: Path) -> None:
         say(f"installing {offer.release} from {offer.address} into {directory}")
-        needs, platform = offer.manifest["dependencies"], offer.manifest["platform"]
+        # A voter of release 0.3 serves the dependencies only whole.
+        part, platform = "start" if "start" in offer.manifest else "dependencies", offer.manifest["platform"]
+        needs = {"needs": offer.manifest[part], "deferred": offer.manifest.get("deferred")}
         try:
             if platform != PLATFORM:
                 raise Refused("platform", f"the voter has {platform}, and this machine {PLATFORM}")
-            self._from_voter(offer, directory)
+            self._from_voter(offer, part, directory)
         except Refused as refusal:
             if refusal.code == "token":
                 raise
             say(f"{refusal.detail}; installing the dependencies from the package index")
             shutil.rmtree(directory, ignore_errors=True)
             self._from_index(offer, directory)
-            needs = ""
-        write(directory / "release.json", json.dumps({"release": offer.release, "needs": needs}), 0o644)
+            needs = {"needs": ""}
+        write(directory / "release.json", json.dumps({"release": offer.release, **needs}), 0o644)
 
-    def _from_voter(self, offer: Offer, directory: Path) -> None:
-        site, needs = _create_environment(directory), offer.manifest["dependencies"]
-        notes = self._here.releases.glob(f"*-{PLATFORM}/release.json")
-        if same := [note.parent for note in notes if json.loads(note.read_text("utf-8"))["needs"] == needs]:
+    def _from_voter(self, offer: Offer, part: str, directory: Path) -> None:
+        site = _create_environment(directory)
+        if same := self._having("needs", offer.manifest[part]):
             shutil.copytree(_site(same[0]), site, copy_function=link_or_copy, dirs_exist_ok=True)
             shutil.rmtree(site / "ringraft")
         else:
-            self._unpack(offer, "dependencies", site)
+            self._unpack(offer, part, site)
         self._unpack(offer, "package", site)
-        _finish(directory)
+        if part == "start":
+            _defer(directory, offer.manifest["deferred_modules"])
+        _finish(directory, CHECK_START if part == "start" else CHECK)
 
     def _from_index(self, offer: Offer, directory: Path) -> None:
         site = _create_environment(directory)
@@ -143,7 +189,7 @@ class Releases:
                 # The first lock installs the pinned pip.
                 pip = site / "pip" if (site / "pip").is_dir() else Path(tools, "pip")
                 install_lock(_python(directory), pip, site / "ringraft" / "requirements" / lock, options, remedy=remedy)
-        _finish(directory)
+        _finish(directory, CHECK)
 
     def _unpack(self, offer: Offer, part: str, site: Path) -> None:
         with tempfile.TemporaryFile(dir=site) as file:
@@ -188,7 +234,7 @@ def _append(answer: http.client.HTTPResponse, file: IO[bytes], part: str) -> Non
             raise Unavailable("the download broke off")
         file.write(piece)
         if file.tell() // PROGRESS_BYTES > before // PROGRESS_BYTES:
-            say(f"downloading the {part}: {file.tell() >> 20} of {size >> 20} MiB")
+            say(f"downloading the {part} archive: {file.tell() >> 20} of {size >> 20} MiB")
 
 
 def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, site: Path) -> None:
@@ -222,19 +268,36 @@ def _create_environment(directory: Path) -> Path:
     return _site(directory)
 
 
+def _defer(directory: Path, modules: list[str]) -> None:
+    """Put a stand-in for each module on the path, before the image's packages."""
+    environment = directory / "venv"
+    source = importlib.resources.files("ringraft.fleet.bare").joinpath("deferred.py").read_text("utf-8")
+    (environment / STAND_INS).mkdir()
+    for name in filter(str.isidentifier, modules):
+        write(environment / STAND_INS / f"{name}.py", source, 0o644)
+    write(environment / WANTED, "", 0o666)  # Programs may run as another user.
+    link(environment / LINK, STAND_INS)
+    write(_site(directory) / "deferred.pth", f"{os.path.relpath(environment / LINK, _site(directory))}\n", 0o644)
+
+
+def _note(directory: Path) -> dict[str, Any]:
+    note: dict[str, Any] = json.loads((directory / "release.json").read_text("utf-8"))
+    return note
+
+
 def torch_directory() -> Path | None:
     """Return the directory in which this Python finds PyTorch."""
     found = importlib.util.find_spec("torch")
     return Path(found.origin).parents[1] if found is not None and found.origin else None
 
 
-def _finish(directory: Path) -> None:
+def _finish(directory: Path, check: str) -> None:
     """Let the built-in trainer find the image's PyTorch, and check that the release starts. Raises Refused."""
-    torch, link = torch_directory(), _site(directory) / "image.pth"
-    link.unlink(missing_ok=True)
+    torch, path = torch_directory(), _site(directory) / "image.pth"
+    path.unlink(missing_ok=True)
     if torch is not None:
-        write(link, f"{torch}\n", 0o644)
-    code, output = run([str(_python(directory)), "-I", "-c", CHECK], CHECK_S)
+        write(path, f"{torch}\n", 0o644)
+    code, output = run([str(_python(directory)), "-I", "-c", check], CHECK_S)
     if code:
         last_line = output.strip().rpartition("\n")[2][-OUTPUT_CHARS:]
         raise Refused("install", f"the installed release does not start: {last_line or f'exit code {code}'}")

@@ -165,6 +165,8 @@ class Supervisor:
                 self._earlier = None
                 self._remove_unused()
             pause(TICK_S)
+            if current.is_awaited():
+                self._releases.complete(current)
             if time.monotonic() >= poll_s:
                 if self._poll(current):
                     say("the worker holds no item, and restarts with the cluster's new release")
