@@ -55,10 +55,9 @@ def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, 
     key = key_of(tables, name, variant)
     if key is None:
         raise UnknownModel(f"{shown(text)} names no game or experiment with models; `ringraft model list` shows them")
-    found, known = generations.generation(tables, key, int(number)), generations.numbers(tables, key)
+    found = generations.generation(tables, key, int(number))
     if found is None:
-        hint = f"its generations are {known[0]} to {known[-1]}" if known else "none is recorded yet"
-        raise UnknownModel(f"{shown(text)} is no generation of {key}: {hint}")
+        raise UnknownModel(f"{shown(text)} is no generation of {key}: {generations.choices(tables, key)}")
     return key, int(number), found.model.hex()
 
 

@@ -15,6 +15,7 @@ from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training.records import AncestryRecord, GenerationRecord, Rollback, TrainingTables
 
 GENERATIONS_SINCE = 8
+EXPERIMENTS_SHOWN = 8
 
 Ranges = tuple[tuple[int, int], ...]
 """(first, last) of each range of generations, in rising order."""
@@ -88,15 +89,21 @@ def would_restart(tables: TrainingTables, key: str) -> bool:
     return not (dataset is not None and dataset.state) and last is not None and bool(last.has_state or last.work_id)
 
 
+def choices(tables: TrainingTables, key: str) -> str:
+    """Says which generations there are, for the error about one that is not there."""
+    if known := numbers(tables, key):
+        return f"its generations are {known[0]} to {known[-1]}"
+    named = sorted(one for one in tables.indexes.generations if one.startswith(f"{key}:"))[:EXPERIMENTS_SHOWN]
+    return "it has no models yet" + (f", but the experiments {', '.join(named)} have" if named else "")
+
+
 def to_go_on_from(tables: TrainingTables, key: str, number: int) -> GenerationRecord | Rejected:
     """The generation, if a rollback or a fork can go on from it. A refusal names the nearest ones that can."""
     ancestry, found = ancestry_of(tables, key), generation(tables, key, number)
     if ancestry.awaits_recall:
         return Rejected("upgrading", f"the generations of {key} are being read from the archive: try again shortly")
     if found is None:
-        known = numbers(tables, key)
-        hint = f"its generations are {known[0]} to {known[-1]}" if known else "it has no models yet"
-        return Rejected("not_found", f"{key} has no generation {number}: {hint}")
+        return Rejected("not_found", f"{key} has no generation {number}: {choices(tables, key)}")
     if found.state or not found.has_state:
         return found
     others = kept(tables, key)

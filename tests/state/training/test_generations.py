@@ -81,7 +81,7 @@ def test_a_model_from_elsewhere_takes_the_next_number_also_in_a_running_loop():
     assert generations.kept(queue.machine.tables, "toy_2p") == [2, 4]
 
 
-@pytest.mark.parametrize(("density", "most", "count"), [(1, 16, 10), (4, 64, 35), (1, 5, 5)])
+@pytest.mark.parametrize(("density", "most", "count"), [(1, 16, 13), (4, 64, 36), (1, 5, 5)])
 def test_states_are_kept_for_the_newest_trainings_and_at_doubling_distances(density, most, count):
     tables = newest().tables
     tables.limits = Limits(kept_states_max=most, kept_states_per_doubling=density)
@@ -95,16 +95,35 @@ def test_states_are_kept_for_the_newest_trainings_and_at_doubling_distances(dens
     assert len(kept) == count
 
 
+def test_a_run_that_was_bad_for_seven_times_as_long_as_it_was_good_has_a_state_from_its_good_part():
+    ledger = rules.Ledger(newest().tables, KEY)
+    for number in range(1, 1001):
+        ledger.add(GenerationRecord(KEY, number, model(number), 0, has_state=True, state=state(number)))
+        for good in range(-(-number // 8), number + 1, 7):
+            assert any(good / 2 < one <= good for _, one in ledger.ancestry.kept), (number, good)
+
+
+def test_the_state_from_before_each_of_the_newest_changes_of_version_is_kept():
+    queue = with_game()
+    for version, numbers in enumerate((range(1, 8), range(8, 10), range(10, 12), range(12, 14)), 2):
+        train(queue, *numbers)
+        queue.done(replace(NIM, bundle=model(version)))
+    train(queue, *range(14, 41))
+    assert [one for one in generations.kept(queue.machine.tables, KEY) if one % 2 and one < 30] == [9, 11, 13]
+    queue.done(ops.RollBack(KEY, 13))
+    assert queue.machine.tables.datasets[KEY].state == state(13)
+
+
 async def test_kept_states_are_referenced_and_include_that_of_a_best_model_that_stays_for_long():
     queue = with_game()
-    train(queue, 1)
-    train(queue, *range(2, 11), promote=False)
+    train(queue, 1, 2, 3)
+    train(queue, *range(4, 11), promote=False)
     restored(queue)
     kept = generations.kept(queue.machine.tables, KEY)
     states = {file async for one in references(queue.machine.tables) if one.kind == "state" for file in one.files}
-    assert kept == [1, 4, 8, 9, 10] and states == {state(number)[0].hex() for number in kept}
+    assert kept == [1, 2, 3, 4, 8, 9, 10] and states == {state(number)[0].hex() for number in kept}
     queue.done(ops.UnpinFile(state(4)[0]))
-    assert generations.kept(queue.machine.tables, KEY) == [1, 8, 9, 10]
+    assert generations.kept(queue.machine.tables, KEY) == [1, 2, 3, 8, 9, 10]
     queue.done(ops.DeleteDataset(KEY))
     assert [one async for one in references(queue.machine.tables) if one.kind == "state"] == []
 
@@ -116,6 +135,12 @@ def test_a_rollback_to_a_state_that_is_gone_names_the_nearest_ones():
     assert (refusal.code, refusal.members) == ("conflict", {"nearest": [4, 8]}) and "4 and 8" in refusal.detail
     assert "1 to 10" in queue.do(ops.RollBack(KEY, 11)).detail
     queue.assert_last_entry_changed_nothing()
+
+
+def test_a_rollback_without_the_name_of_the_experiment_names_those_with_models():
+    queue = with_game()
+    queue.done(ops.PromoteModel(f"{KEY}:main", model(1)))
+    assert f"the experiments {KEY}:main have" in generations.to_go_on_from(queue.machine.tables, KEY, 1).detail
 
 
 def test_a_rollback_is_repeated_without_effect():
@@ -179,11 +204,11 @@ def test_a_campaign_without_a_judge_goes_on_from_the_rollback_and_then_from_its_
 
 
 def test_the_oldest_generations_without_a_state_make_room(monkeypatch):
-    monkeypatch.setattr(rules, "GENERATIONS_MAX", 6)
+    monkeypatch.setattr(rules, "GENERATIONS_MAX", 9)
     queue = with_game()
     train(queue, *range(1, 13))
     tables = queue.machine.tables
-    assert len(tables.generations) == 6 and set(generations.kept(tables, KEY)) <= set(generations.numbers(tables, KEY))
+    assert len(tables.generations) == 9 and set(generations.kept(tables, KEY)) <= set(generations.numbers(tables, KEY))
 
 
 @pytest.mark.parametrize("seed", range(by_tier(3, long=60)))

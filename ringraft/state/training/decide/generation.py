@@ -23,6 +23,10 @@ ANCESTRIES_MAX = 4096
 GENERATIONS_MAX = 100_000
 """The most generations in all: two months at a model a minute. The oldest of the longest line makes room."""
 NEWEST_STATES = 3
+EARLY_STATE_LIFE = 16
+"""The state of the 1st, 2nd, 4th, 8th… training stays for this many times as many trainings."""
+VERSION_CHANGES_KEPT = 3
+"""The state from just before a change of the game's version is kept for this many of the newest changes."""
 RECALLED_MAX = 500
 """The most generations in one ``RecallGenerations``."""
 
@@ -88,6 +92,7 @@ class Ledger:
 
         A state stays for twice as many trainings as the largest power of two that divides its serial number. So a state
         is never dropped that a later rule would keep, and the gap at a distance of d trainings is below 2 d.
+        Early states stay longer, or a run that has been bad for as long as it was good would have no good one left.
         """
         tables, ancestry, limits = self._tables, self.ancestry, self._tables.limits
         best, last, mixing = tables.configs.get(self._key), ancestry.rollbacks[-1:], ancestry.mixing
@@ -96,12 +101,24 @@ class Ledger:
             mixing.after if mixing is not None and tables.wall_ms - mixing.wall_ms < MIXING_SHOWN_MS else 0,
             *(number for one in last for number in (one.to, one.left)),
         }
+        changes = [number for _, number in ancestry.kept if self._is_last_of_version(number)][-VERSION_CHANGES_KEPT:]
         ranked = []
         for serial, number in ancestry.kept:
             age = ancestry.states - serial
-            if number in wanted or age < max(NEWEST_STATES, 2 * limits.kept_states_per_doubling * (serial & -serial)):
-                ranked.append((age > 0, number not in wanted, age, number))
+            life = 2 * limits.kept_states_per_doubling * (serial & -serial)
+            if serial.bit_count() == 1:
+                life = max(life, EARLY_STATE_LIFE * serial)
+            is_preferred = age < NEWEST_STATES or number in changes
+            if number in wanted or is_preferred or age < life:
+                ranked.append((age > 0, number not in wanted, not is_preferred, age, number))
         return [one[-1] for one in sorted(ranked)[: limits.kept_states_max]]
+
+    def _is_last_of_version(self, number: int) -> bool:
+        """Whether another version of the game's code went on from this generation's state."""
+        own, child = self.get(number), self.get(number + 1)
+        if own is None or child is None or not child.is_from_state or child.parent != number:
+            return False
+        return own.game_version != child.game_version
 
     def keep_only(self, numbers: Sequence[int]) -> None:
         """Let go of the kept states of all other generations."""
