@@ -6,12 +6,14 @@ import asyncio
 import fcntl
 import json
 import os
+import shlex
 import signal
 import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
 
 FIRST_PORT = 8770
 START_LOCK = "start.lock"
+SECRET_SETTING = "auth.secret_file"
 RESTART_AFTER_S = 5.0
 POLL_S = 0.2
 STOP_S = 60.0
@@ -51,6 +54,7 @@ class Running:
     nodes: dict[str, dict[str, Any]]
     port: int
     """Its ``--port``. The voters listen elsewhere if one of their ports was taken."""
+    secret_file: str | None = None
 
     def has_port(self, port: int) -> bool:
         return port == self.port or any(url.endswith(f":{port}") for url in self.urls)
@@ -79,7 +83,8 @@ def read_running(path: Path) -> Running | None:
     try:
         state = json.loads(path.read_text("utf-8"))
         port = state.get("port", FIRST_PORT)
-        running = Running(state["pid"], state["started_s"], Path(state["directory"]), state["nodes"], port)
+        directory, secret_file = Path(state["directory"]), state.get("secret_file")
+        running = Running(state["pid"], state["started_s"], directory, state["nodes"], port, secret_file)
     except FileNotFoundError:
         return None
     except (ValueError, KeyError) as error:
@@ -167,6 +172,9 @@ def dev(context: click.Context, /, **options: Any) -> int:
     The cluster runs until Ctrl-C. It listens on loopback only and has no authentication, but only you can add games or
     run commands on it. Run the subcommands in another terminal. A second cluster needs its own --port.
 
+    Workers that join with a token run code only in a cluster with a secret. Give it one with --set
+    auth.secret_file=FILE, and give the other commands --token-file FILE.
+
     \b
     Examples:
       ringraft dev
@@ -187,6 +195,8 @@ async def _run(
     from ringraft.client.dev_cluster import APPROVED
 
     settings = dict(_assignment(word) for word in assignments)
+    secret_file = _secret_file(settings)
+    secret = _secret(secret_file)
     path, directory, scratch = _reserve(port, data_dir)
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
     try:
@@ -203,12 +213,13 @@ async def _run(
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     echo_err(f"starting {plural(voters, 'voter')} and {plural(workers, 'worker')}")
     # `game add` looks for the state file as soon as a voter answers, which is before the workers are up.
-    await cluster.start(lambda: _write_state(path, cluster))
-    supervisor = _Supervisor(cluster, None if no_restart else restart_after, lambda: _write_state(path, cluster))
+    record = partial(_write_state, path, cluster, secret_file)
+    await cluster.start(record)
+    supervisor = _Supervisor(cluster, None if no_restart else restart_after, record)
     try:
-        _write_state(path, cluster)
-        async with Client(cluster.urls()) as client:
-            _print_next_steps(cluster, await first_leader(cluster, client))
+        record()
+        async with Client(cluster.urls(), token=secret) as client:
+            _print_next_steps(cluster, await first_leader(cluster, client), secret_file)
         await supervisor.run(stop)
     finally:
         path.unlink(missing_ok=True)
@@ -226,7 +237,19 @@ def _assignment(word: str) -> tuple[str, str]:
     return key, value
 
 
-def _write_state(path: Path, cluster: LocalCluster) -> None:
+def _secret_file(settings: dict[str, str]) -> str | None:
+    """Absolute, because ``dev kill`` may run in another directory."""
+    return os.path.abspath(settings[SECRET_SETTING]) if settings.get(SECRET_SETTING) else None
+
+
+def _secret(file: str | None) -> str | None:
+    try:
+        return Path(file).read_text("utf-8").strip() if file else None
+    except (OSError, UnicodeDecodeError) as error:
+        raise CommandFailed(ExitCode.USAGE, f"{SECRET_SETTING} {file} cannot be read: {error}") from None
+
+
+def _write_state(path: Path, cluster: LocalCluster, secret_file: str | None = None) -> None:
     import psutil
 
     nodes = {
@@ -235,15 +258,16 @@ def _write_state(path: Path, cluster: LocalCluster) -> None:
     }
     own = psutil.Process()
     state = {"pid": own.pid, "started_s": own.create_time(), "directory": str(cluster.directory), "nodes": nodes}
-    state["port"] = cluster.first_port
+    state |= {"port": cluster.first_port, "secret_file": secret_file}
     temporary = path.with_suffix(".tmp")
     temporary.write_text(json.dumps(state, indent=2), "utf-8")
     temporary.replace(path)
 
 
-def _print_next_steps(cluster: LocalCluster, leader_id: str) -> None:
+def _print_next_steps(cluster: LocalCluster, leader_id: str, secret_file: str | None) -> None:
     url = cluster.urls()[0]
     addr = "" if url == f"http://{DEFAULT_ADDRESS}" else f" --addr {url.removeprefix('http://')}"
+    addr += f" --token-file {shlex.quote(secret_file)}" if secret_file else ""
     echo_err(f"leader {leader_id}; data and logs in {cluster.directory}")
     echo_err("dashboard and API:")
     print(url, flush=True)
@@ -341,7 +365,7 @@ def dev_kill(who: str, port: int | None) -> int:
 async def _kill(running: Running, who: str) -> int:
     from ringraft.client import Client
 
-    async with Client(running.urls) as client:
+    async with Client(running.urls, token=_secret(running.secret_file)) as client:
         before = await leader(client)
         name = before if who == "leader" else who
         if name not in running.nodes:

@@ -166,7 +166,7 @@ class Enrolment:
         if given.worker.allow_code and not stored.needs_token and given.auth.approved_bundles_dir is None:
             raise StartRefused(
                 "worker.allow_code would let every user of this machine run code here, because the cluster has no "
-                "secret; set auth.secret_file on the voters, or use ringraft dev"
+                "secret; start the voters, or ringraft dev, with --set auth.secret_file=FILE"
             )
         origins = dict.fromkeys(("node.data_dir", "cluster.join"), "auth.join_token")
         return replace(

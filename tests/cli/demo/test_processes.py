@@ -51,6 +51,24 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     assert run(tmp_path, "dev", "status").returncode == 4
 
 
+def test_dev_cluster_with_a_secret_starts_and_kills_a_node(tmp_path: Path) -> None:
+    secret = tmp_path / "secret"
+    words = ("dev", "--voters", "1", "--workers", "1", "--port", str(free_ports(1)[0]))
+    words += ("--set", f"auth.secret_file={secret}")
+    missing = run(tmp_path, *words)
+    assert (missing.returncode, f"{secret} cannot be read" in missing.stderr) == (2, True)
+    secret.touch(0o600)
+    secret.write_text("0123456789abcdef" * 4 + "\n")
+    process = start_process(tmp_path, *words)
+    try:
+        address = process.stdout.readline().strip()
+        assert address.startswith("http://127.0.0.1:")
+        assert run(tmp_path, "work", "list", "--addr", address).returncode == 7
+        assert run(tmp_path, "dev", "kill", "w1").stdout.startswith("killed w1")
+    finally:
+        assert stop_process(process) == 0
+
+
 def test_two_dev_clusters_run_side_by_side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ports = dict(zip("ab", map(str, free_ports(2)), strict=True))
     small = ("dev", "--voters", "1", "--workers", "0")
