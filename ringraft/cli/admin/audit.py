@@ -13,7 +13,7 @@ from ringraft.client.admin import Admin
 def audit() -> None:
     """Read or annotate the audit log.
 
-    The audit log records every administrative request.
+    The audit log records every administrative request before it runs, so it also has those that failed.
 
     \b
     Examples:

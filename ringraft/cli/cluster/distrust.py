@@ -68,7 +68,7 @@ def _ranges(numbers: list[int]) -> str:
 
 def _distrusted(done: Answer) -> list[str]:
     would = done["dry_run"]
-    be, were = ("would be", "would be") if would else ("is", "were")
+    be, were = ("would be", "would be") if would else ("is", "was" if done["released"] == 1 else "were")
     found = [f"{done['node_id']} {be} distrusted" + (f" since {done['since']}" if done["since"] else "")]
     if done["released"] or done["cancelled"]:
         items = f"{plural(done['released'], 'running item')} {were} taken back"
