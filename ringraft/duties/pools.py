@@ -567,15 +567,19 @@ class Pools(Duty):
         for name, record in sorted(self._tables.pools.items()):
             if term is None or name in told or name not in term.pools or record.order.site not in term.sites:
                 continue
-            if (verdict := self.verdict(record)) is None or verdict.code not in status.WAITS:
+            verdict, watch = self.verdict(record), term.pools[name]
+            starting = [one.node_id for one in machines_of(self._tables, name) if one.state in STARTING]
+            if verdict is not None and verdict.code == "full" and starting:
+                verdict = growth.starting_verdict(len(starting))
+            if verdict is None or verdict.code not in status.WAITS:
                 continue
-            detail, watch = f"pool {name} waits: {verdict.detail}", term.pools[name]
+            detail = f"pool {name} waits: {verdict.detail}"
             if verdict.code == "no_offer" or watch.poll.error is not None:
                 detail += f"; it searches again in {_seconds(self._search_wait_ms(term, record, is_vain=True))}"
             elif verdict.code in ("queued", "starting"):
                 notes = self.notes(record)
-                starting = (one.node_id for one in machines_of(self._tables, name) if one.state in STARTING)
                 detail += next((f" ({one}: {notes[one]})" for one in starting if notes.get(one)), "")
+                detail += f"; the last try failed: {record.error}" if record.error else ""
             yield PoolProblem(name, status.WAITING, False, detail, f"see ringraft pool show {name}")
 
     def _provider_problems(self, term: _Term, record: PoolRecord) -> Iterator[PoolProblem]:

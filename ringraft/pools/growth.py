@@ -280,6 +280,10 @@ def no_offer(pool: Pool) -> Verdict:
     return Verdict("no_offer", detail, "check gpu, gpu_count, disk_gb and cuda in pool.yaml, or wait")
 
 
+def starting_verdict(count: int) -> Verdict:
+    return Verdict("starting", f"it waits for {count} starting machine{'s' * (count != 1)}")
+
+
 def _unfit(work: Waiting, why: str) -> Verdict:
     detail = f"its machines cannot take the waiting {work.name} items ({why})"
     return Verdict("unfit", detail, f"if they should, {FIXES.get(why, 'change pool.yaml')}")
@@ -301,7 +305,7 @@ def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     elif plan.new and starting < max(min(at_once, STARTING_MAX), plan.gang_size):
         growth.rental = plan.new[0]
     elif plan.new or (starting and growth.is_wanted):
-        growth.verdict = Verdict("starting", f"it waits for {starting} starting machine{'s' * (starting != 1)}")
+        growth.verdict = starting_verdict(starting)
     elif growth.needs_offers and plan.market.offers is None:
         growth.verdict = Verdict("asking", f"it is asking {plan.pool.spec.provider} for offers")
     elif plan.unserved is not None:

@@ -141,6 +141,8 @@ def work_without_workers(tables: Tables) -> Iterator[Problem]:
         name, needs = demand["work_type"], " ".join(_needs(demand))
         cause = f"{counted(demand['count'], f'{name} item')} cannot run{needs and f' ({needs})'}: {demand['detail']}"
         fix = "start a worker that can, or see ringraft work why ID"
+        if tables.pools:
+            fix = "ringraft pool list shows whether a pool rents a machine for that; see also ringraft work why ID"
         yield Problem("no_worker", name, WARNING, cause, fix, _pending(name))
 
 

@@ -12,6 +12,7 @@ from chaos.providers.vast import DOWN_COST, ROWS_PER_DAY, UP_COST
 from ringraft.duties import pools as duty
 from ringraft.pools.providers import slurm_commands
 from ringraft.pools.providers.catalog import open_provider
+from ringraft.problems.work import work_without_workers
 from ringraft.state import commands as ops
 from ringraft.state.commands import NoteTraffic
 from ringraft.state.pools.machines import MICROS, label_prefix, spend_of
@@ -205,3 +206,14 @@ async def test_traffic_at_the_prices_of_an_offer_of_vast_spends_the_budget(world
     assert world.tables.machines[name].traffic[2] == round((60 * DOWN_COST + 30 * UP_COST) * 10**9)
     await world.until(lambda: not world.states(), 600)
     assert "budget" in world.tables.pools[next(iter(world.tables.pools))].ended[0].why
+
+
+@simulated
+async def test_a_full_pool_says_that_its_machine_is_starting_and_why_the_last_one_failed(world):
+    await with_stand_in(world)
+    world.add_pool(image="ours:missing", machines_max=1, boot_timeout_s=None)
+    world.add()
+    await world.until(lambda: world.tables.pools["cheap"].ended and world.states() == ["booting"], 90)
+    assert world.verdict().code == "full"
+    assert waits(world) == [Naming("1 starting machine", "check image")]
+    assert [one.fix for one in work_without_workers(world.tables)] == [Naming("ringraft pool list")]
