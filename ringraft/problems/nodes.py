@@ -70,10 +70,12 @@ def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
 
 
 def workers_down(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
-    dead = (one.member.node_id for one in machines if one.member.state is MemberState.DEAD)
+    """Those that the log still has. Of the others it is unknown whether a pool gave them back."""
+    found = (one.member.node_id for one in machines if one.member.state is MemberState.DEAD)
+    dead = (name for name in found if name.lower() in tables.nodes)
     if names := [name for name in dead if name.lower() not in tables.voters and not is_given_back(tables, name)]:
-        records = (tables.nodes.get(name.lower()) for name in names)
-        since_ms = min((one.changed_wall_ms for one in records if one is not None and not one.is_up), default=None)
+        records = (tables.nodes[name.lower()] for name in names)
+        since_ms = min((one.changed_wall_ms for one in records if not one.is_up), default=None)
         cause, page = f"{counted(len(names), 'worker')} down: {listed(names)}", page_of("machines", show="down")
         yield Problem("workers_down", "", WARNING, cause, "restart them; see ringraft node list", page, since_ms)
 

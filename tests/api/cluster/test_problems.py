@@ -37,7 +37,7 @@ def problem(kind, subject="", severity=WARNING):
 async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, client, monkeypatch):
     assert await client.problems() == {"items": [], "total": 0}
     cluster.append(Command(ops.PauseType("sync")))
-    cluster.append(Command(ops.Add(new_item(work_type="render"))))
+    cluster.append(Command(ops.Add(new_item(work_type="render"))), Command(ops.NodeStatus("w3", 1, True)))
     membership = cluster.nodes["n1"].membership
     hot = Member("W2", MemberState.ALIVE, 1, (), ("worker",), 0.1, {HEALTH_FAULT_KEY: "GPU 0 is at 99 °C"})
     members = membership.members() | {"W2": hot, "w3": replace(hot, node_id="w3", state=MemberState.DEAD)}
@@ -52,6 +52,15 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
     assert (await client.get("/sync/status"))["problems"] == [], "that route keeps to its own kinds"
     async with ApiClient(cluster.nodes["n2"]) as api:
         assert (await api.get("/problems?consistency=stale"))[0] == 409
+
+
+async def test_a_dead_worker_that_the_log_has_dropped_is_no_problem(cluster, client, monkeypatch):
+    """With a short ``queue.retention_s``, the failure detector knows a pool's machine for longer than the log."""
+    membership = cluster.nodes["n1"].membership
+    dead = {name: Member(name, MemberState.DEAD, 1, (), ("worker",), 60, {}) for name in ("w1", "cheap-483997aa")}
+    members = membership.members() | dead
+    monkeypatch.setattr(membership, "members", lambda: members)
+    assert await listed(client, "cause") == [("1 worker down: w1",)]
 
 
 async def test_since_is_the_states_time_or_else_when_this_leader_first_saw_it(cluster, client):
