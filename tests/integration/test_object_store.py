@@ -377,7 +377,11 @@ def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_l
             shutil.rmtree(node.data_dir)
 
         where = ("--node-id", "n1", "--data-dir", tmp_path / "n1", "--peers", cluster.peers)
+        urls = cluster.cli("backup", "list", cluster.url, "-o", "id").split()
+        assert len(urls) > 1 and urls == sorted(urls, reverse=True)
+        assert f"the backup is {urls[-1]}" in cluster.cli("backup", "inspect", urls[-1])
         said = cluster.cli("backup", "restore", cluster.url, *where)
+        assert f"the backup is {urls[0]}" in said
         assert f"--set data.store={cluster.url} --set data.store_endpoint={endpoint}\n" in said
         assert "this shell's AWS_ variables" in said and CREDENTIALS["AWS_SECRET_ACCESS_KEY"] not in said
         assert "approved the code of toy" in said

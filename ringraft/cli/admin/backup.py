@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ringraft.base.store_url import SCHEME
-from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup, voter_settings
+from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup, stored_backups, voter_settings
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import (
@@ -178,6 +178,25 @@ async def _download(client: Client, take: Callable[[bytes], None], params: dict[
             raise
         voter = "/".join(error.headers.get("Location", "").split("/")[:3])
         raise CommandFailed(ExitCode.USAGE, f"only a voter can make a backup; pass --addr {voter}") from None
+
+
+@backup.command("list")
+@click.argument("store")
+@options(STORE_OPTIONS)
+@with_output_options
+def list_stored(store: str, store_endpoint: str | None, store_credentials_file: Path | None) -> None:
+    """List the backups in an object store, newest first.
+
+    STORE is the cluster's data.store. The cluster need not run. Give a backup's URL to inspect or restore.
+
+    \b
+    Examples:
+      ringraft backup list s3://bucket/prefix
+    """
+    found = asyncio.run(stored_backups(store, store_endpoint, store_credentials_file))
+    rows = [(url, _at(made_ms)) for url, made_ms in found]
+    items = [{"url": url, "made_at": made_at} for url, made_at in rows]
+    render({"items": items}, lambda _: print_table(("URL", "MADE"), rows))
 
 
 @backup.command()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -19,6 +21,31 @@ STORE_OPTIONS = (
 )  # fmt: skip
 
 
+@contextmanager
+def _store_errors(credentials_file: Path | None) -> Iterator[None]:
+    from ringraft.data.objects.access import BadAccess
+    from ringraft.data.objects.bucket import CREDENTIALS_FIX, StoreFault
+
+    try:
+        yield
+    except (BadAccess, StoreFault) as fault:
+        used = "this shell's AWS_ variables" if credentials_file is None else f"the key in {credentials_file}"
+        raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None
+
+
+async def stored_backups(store: str, endpoint: str | None, credentials_file: Path | None) -> list[tuple[str, int]]:
+    """The URL and the time in milliseconds of each backup in a store, newest first."""
+    if not store.startswith(SCHEME):
+        raise click.UsageError(f"{store} is no object store; give the cluster's data.store, as s3://bucket/prefix")
+    from ringraft.config import aws_variables
+    from ringraft.data.objects.access import access_of
+    from ringraft.data.objects.backups import find_backups
+
+    with _store_errors(credentials_file):
+        bucket, found = await find_backups(access_of(store, aws_variables(), endpoint, None, credentials_file))
+    return [(f"{bucket.access.url}/{one.key}", round(one.made_wall_s * 1000)) for one in found]
+
+
 async def local_backup(
     source: str, scratch: Path, endpoint: str | None, credentials_file: Path | None, region: str | None = None
 ) -> tuple[Path, str]:
@@ -27,19 +54,15 @@ async def local_backup(
         require_path(Path(source), code=ExitCode.ERROR)
         return Path(source), str(Path(source))
     from ringraft.config import aws_variables
-    from ringraft.data.objects.access import BadAccess, access_of
+    from ringraft.data.objects.access import access_of
     from ringraft.data.objects.backups import download_newest
-    from ringraft.data.objects.bucket import CREDENTIALS_FIX, StoreFault
     from ringraft.rescue.backup import Writer
 
     path = scratch / "cluster.backup"
     try:
-        access = access_of(source, aws_variables(), endpoint, region, credentials_file)
-        with transfer_bar("downloading the backup") as progress:
+        with _store_errors(credentials_file), transfer_bar("downloading the backup") as progress:
+            access = access_of(source, aws_variables(), endpoint, region, credentials_file)
             url, others = await download_newest(access, path, Writer(), progress)
-    except (BadAccess, StoreFault) as fault:
-        used = "this shell's AWS_ variables" if credentials_file is None else f"the key in {credentials_file}"
-        raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"{path}: {error.strerror}; set TMPDIR to a disk with room") from None
     echo_err(f"the backup is {url}")

@@ -236,25 +236,31 @@ def prune_cache(cache: Path, kept: Iterable[Backup]) -> None:
             path.unlink(missing_ok=True)
 
 
-async def download_newest(
-    access: Access, to: Path, joiner: Joiner, progress: Callable[[int, int], None]
-) -> tuple[str, list[str]]:
-    """Download the newest backup under a store's prefix or in one cluster's folder, or the backup that is named.
+async def find_backups(access: Access) -> tuple[Bucket, list[Backup]]:
+    """The whole backups under a store's prefix or in one cluster's folder, or the one that is named, newest first.
 
-    Returns its URL, and those of the newest backups of the cluster's relatives. Raises StoreFault, OSError.
+    Raises StoreFault, also if there is none.
     """
     named, (parent, _, last) = KEY.search(access.prefix), access.prefix.rpartition("/")
     prefix = access.prefix[: named.start()] if named else parent if FOLDER.match(last) else access.prefix
     bucket = Bucket(replace(access, prefix=prefix))
     folders = [named[1]] if named else [last] if FOLDER.match(last) else filter(FOLDER.match, await bucket.folders())
-    newest: list[Backup] = []
-    for folder in folders:
-        whole = [one for one in await backups_in(bucket, folder) if one.size_bytes]
-        newest += [one for one in whole if named is None or one.name == named[2]][-1:]
-    newest.sort(reverse=True)
-    urls = [f"{bucket.access.url}/{one.key}" for one in newest]
-    if not newest:
+    found = [one for folder in folders for one in await backups_in(bucket, folder) if one.size_bytes]
+    if not (found := [one for one in found if named is None or one.name == named[2]]):
         raise StoreFault(f"there is no backup at {access.url}; give the value of the cluster's data.store")
+    return bucket, sorted(found, reverse=True)
+
+
+async def download_newest(
+    access: Access, to: Path, joiner: Joiner, progress: Callable[[int, int], None]
+) -> tuple[str, list[str]]:
+    """Download the newest backup that ``find_backups`` finds.
+
+    Returns its URL, and those of the newest backups of the cluster's relatives. Raises StoreFault, OSError.
+    """
+    bucket, found = await find_backups(access)
+    newest = sorted({one.folder: one for one in reversed(found)}.values(), reverse=True)
+    urls = [f"{bucket.access.url}/{one.key}" for one in newest]
     if len({family_of(one.folder) for one in newest}) > 1:
         raise StoreFault(f"{access.url} has backups of several clusters; give one of these: {', '.join(urls)}")
     with await asyncio.to_thread(to.open, "wb") as file:
@@ -280,6 +286,8 @@ async def _file_of(bucket: Bucket, backup: Backup, joiner: Joiner) -> AsyncItera
                 raise content
             if content is None or (frame := joiner.part(part.kind, part.sha256, content)) is None:
                 fault = f"{part.key(backup.folder)} is {'missing' if content is None else 'damaged'}"
-                raise StoreFault(f"{backup.key} cannot be restored: {fault}; name an earlier backup of that folder")
+                raise StoreFault(
+                    f"{backup.key} cannot be restored: {fault}; name an earlier one from ringraft backup list"
+                )
             yield frame, (done_bytes := done_bytes + part.size_bytes), total_bytes
     yield joiner.end(), total_bytes, total_bytes
