@@ -29,6 +29,7 @@ from ringraft.api.cluster import (
     relay,
     release,
 )
+from ringraft.api.cluster.first_time import take_first_time
 from ringraft.api.cluster.refused_joins import REFUSED_JOINS, RefusedJoins
 from ringraft.api.cluster.release_faults import ASK_DEADLINE_S, ASK_S, RELEASE_FAULTS, ReleaseFaults
 from ringraft.api.files import check as file_check
@@ -64,6 +65,7 @@ from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
 from ringraft.api.work.output_sync import OUTPUT_SYNC, OUTPUT_SYNC_DEADLINE_S, OUTPUT_SYNC_S, OutputSync
 from ringraft.auth.principals import Credentials, Role
+from ringraft.base.clock import STEADY
 from ringraft.base.loops import Loops
 from ringraft.problems.listing import LOOK_S
 from ringraft.problems.training import RATINGS_EVERY_S
@@ -198,6 +200,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
 def start_loops(app: web.Application, loops: Loops) -> None:
     """Start the background loops of a voter's API."""
     service = app[SERVICE]
+    loops.continuous("first_time", lambda: take_first_time(service, STEADY))
     loops.continuous("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.continuous("local_adds", app[OFFLINE_ADDS].run)
     loops.every("output_sync", OUTPUT_SYNC_S, app[OUTPUT_SYNC].run, deadline_s=OUTPUT_SYNC_DEADLINE_S)

@@ -51,6 +51,10 @@ class SteadyTime:
         self._offset_s, self._step = offset_s, None
         return system_s
 
+    def correct(self, error_s: float) -> None:
+        """Move this clock by ``error_s``. The system's clock then counts as one that has just jumped."""
+        self._offset_s, self._step = self._offset_s + error_s, None
+
     def ignored_s(self) -> float:
         """How far the system's clock is ahead of this one."""
         self.now_s()

@@ -113,7 +113,7 @@ def unit_text(
 [Unit]
 Description=ringraft node
 Wants=network-online.target
-After=network-online.target
+After=network-online.target time-sync.target
 StartLimitIntervalSec=300
 StartLimitBurst=10
 
