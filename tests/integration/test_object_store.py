@@ -46,7 +46,7 @@ from tests.api import fake_node
 from tests.api.finishing import archive
 from tests.breadth import sampled
 from tests.integration.cluster import Cluster, call, clean_environment, fresh, refused_start
-from tests.waiting import eventually
+from tests.waiting import eventually, until
 
 SECRET = "s" * 32
 QUICK = ("--set", "data.sync_s=0.5", "--set", "data.spare_bytes=0", "--set", "data.free_bytes_min=0")
@@ -667,6 +667,14 @@ async def test_games_that_are_listed_in_volumes_expire_from_the_store_as_set(lea
     await Sealer(context, volumes, node.replicator, node.replicator._settings, one.directory / "digests").run()
     (volume,) = node.replica.machine.tables.volumes.values()
     await one.store.relist()
+
+    async def is_later():
+        await one.store.probe()
+        return await one.store.now_wall_s() > stored_s
+
+    # A game expires only once it has an age, and the store counts whole seconds.
+    stored_s = one.store.clock.wall_ms() / 1000
+    await until(is_later)
     await one.round()
     assert [number for number, sha256 in enumerate(files) if await one.has(sha256)] == list(left)
     node.files.store.remove(volume.sha256.hex())

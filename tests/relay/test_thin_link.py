@@ -63,7 +63,6 @@ async def test_inputs_and_results_arrive_under_one_lease_and_little_is_sent_twic
         item = json.loads(cluster.cli("work", "show", "job", "--json"))
         assert [one["outcome"] for one in item["history"]] == ["completed"]
         times = {device: cluster.sent_bytes(device) / size_bytes for device in (UP, DOWN)}
-        print(times, [(tmp_path / f"n{n}.err").read_text().count("node is down") for n in (1, 2, 3)])
         # Headers, acknowledgements, heartbeats and renewals count too. A store keeps nothing of a broken upload.
         assert times[DOWN] < 1.35 and times[UP] < (1.9 if has_store else 1.35)
 

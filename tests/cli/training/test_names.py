@@ -95,4 +95,4 @@ def test_gate_games_are_not_shown_as_rated(run_at):
     with FakeNode() as node:
         node.answers["GET", "/elo/history"] = (200, {"items": [row | {"is_gate": gate} for gate in (True, False)]})
         lines = run_at(node.address, "elo", "history")[1].splitlines()[1:]
-    assert [line.split()[-3:] for line in lines] == [["no", "w", "yes"], ["yes", "w", "no"]]
+    assert [line.split()[-4:] for line in lines] == [["no", "w", "yes", "-"], ["yes", "w", "no", "-"]]
