@@ -233,9 +233,9 @@ def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: in
     for number, first_page, end_page, _ in dataset.opened:
         volume = tables.volumes.get((dataset.key, number))
         if volume is not None and first < volume.after[0] and volume.before[0] < end:
-            for page in filter(None, (tables.game_pages.get((dataset.key, n)) for n in range(first_page, end_page))):
-                if page.before[0] < end and first < (totals_after(tables, page) or volume.after)[0]:
-                    yield page
+            for one in filter(None, (tables.game_pages.get((dataset.key, n)) for n in range(first_page, end_page))):
+                if one.before[0] < end and first < (totals_after(tables, one) or volume.after)[0]:
+                    yield one
     page = _last_page(tables, dataset, lambda before: before.items <= first)
     while page is not None and page.before[0] < end:
         yield page
