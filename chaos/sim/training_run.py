@@ -53,7 +53,7 @@ class TrainingRun:
         held = {node: sorted(tables.indexes.leases.get(node, ())) for node in WORKERS}
         for item in (tables.items[name] for names in held.values() for name in names):
             assert item.grant is not None
-            if item.grant.token not in self._results:
+            if item.grant.token not in self._results and not _has_missed_its_model(tables, item):
                 self._results[item.grant.token] = self._result(tables, item, item.grant.token)
         yield from self._owner(tables)
         for token in [token for token in self._results if rng.random() < 0.7]:
@@ -87,7 +87,9 @@ class TrainingRun:
         config, state = unpacked_map(new.config), None
         result: dict[str, Any] = {"state": "done"}
         if new.work_type == "selfplay":
-            result = {"games": 1, "sha256": own.hex() + config.get("model", NOTHING.hex())[: 2 * HALF]}
+            # Like a real worker, it plays with the best model if the item names none.
+            model = config.get("model") or (KEY in tables.configs and tables.configs[KEY].model.hex()) or NOTHING.hex()
+            result = {"games": 1, "sha256": own.hex() + model[: 2 * HALF]}
         elif new.work_type == "training":
             read = tables.datasets[KEY].state
             made = own + (read[0][:HALF] if read else NOTHING)
@@ -96,6 +98,14 @@ class TrainingRun:
             best = tables.configs[KEY].model.hex() if KEY in tables.configs else ""
             result["promote"] = {"model": config["candidate"], "over": best}
         return ops.Complete(item.spec.work_id, token, msgpack.packb(result), trainer_state=state)
+
+
+def _has_missed_its_model(tables: Tables, item: Item) -> bool:
+    """Whether the best model has changed between the grant of self-play that names none and this look at it."""
+    new, grant, best = item.spec.new, item.grant, tables.configs.get(KEY)
+    if new.work_type != "selfplay" or grant is None or best is None or "model" in unpacked_map(new.config):
+        return False
+    return (best.promoted_wall_ms or 0) > grant.expires_wall_ms - grant.lease_ms
 
 
 def rollbacks(tables: Tables) -> int:
