@@ -6,13 +6,22 @@ import re
 
 from tests.node.processes import ROOT
 
-PAGES = ["README.md", *sorted(f"docs/{path.name}" for path in (ROOT / "docs").glob("*.md"))]
+PAGES = [
+    "README.md",
+    *sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "generated"),
+]
 
 
 def code(page: str, language: str) -> list[str]:
     """Return a page's code blocks in one language, such as ``bash``."""
     text = (ROOT / page).read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+
+
+def files(page: str) -> dict[str, str]:
+    """Return the files that a page shows, by name. Each is a block whose first line is a comment like ``# mine.yaml``."""
+    blocks = [*code(page, "yaml"), *code(page, "python")]
+    return {found[1]: block for block in blocks if (found := re.match(r"# ([\w./-]+\.(?:yaml|py))\n", block))}
 
 
 def commands(block: str) -> list[str]:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, code, commands, listed
+from tests.docs.pages import PAGES, code, commands, files, listed
 from tests.integration.cluster import ROOT, call, clean_environment
 from tests.node.processes import free_ports
 from tests.waiting import eventually
@@ -202,6 +202,9 @@ def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: P
     terminal = Terminal(tmp_path, cluster.ports, dict(cluster.names))
     for text in code(page, "yaml"):
         (tmp_path / "mine.yaml").write_text(text)
+    for name, text in files(page).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
     try:
         run_all(terminal, commands_to_run(page))
     finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from pathlib import Path
 
 import click
 import pytest
@@ -31,14 +32,21 @@ def test_every_command_of_a_page_parses(page: str) -> None:
             pytest.fail(f"{page}: {line}: {error.format_message()}")
 
 
+def anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub and the built site give to a page's headings."""
+    prose = re.sub(r"^```.*?^```", "", page.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)
+    headings = re.findall(r"^#{1,3} (.*)", prose, re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_every_link_and_setting_of_a_page_exists(page: str) -> None:
     text = (ROOT / page).read_text("utf-8")
-    for target in re.findall(r"\]\((?!https?:|#)([^)#\s]+)", text):
-        assert ((ROOT / page).parent / target).exists(), f"{page}: {target}"
-        assert page == "README.md" or not re.match(r"\.\./.*\.md", target), (
-            f"{page}: {target} is not a page of the docs site"
-        )
+    for target, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", text):
+        path = ((ROOT / page).parent / target).resolve() if target else ROOT / page
+        assert path.exists() and path.parent.name != "generated", f"{page}: {target}"
+        assert page == "README.md" or path.is_relative_to(ROOT / "docs"), f"{page}: {target} is not in the docs site"
+        assert not anchor or anchor in anchors(path), f"{page}: {target}#{anchor}"
     sections = {key.partition(".")[0] for key in setting_types()}
     for section, name in re.findall(r"`([a-z]+)\.([a-z_]+)`", text):
         if section in sections and name not in ("py", "md", "yaml", "json", "jsonl", "db"):
