@@ -19,7 +19,7 @@ def code(page: str, language: str) -> list[str]:
 
 
 def files(page: str) -> dict[str, str]:
-    """Return the files that a page shows, by name. Each is a block whose first line is a comment like ``# mine.yaml``."""
+    """Return the files that a page shows, by name: the blocks that start with a comment like ``# mine.yaml``."""
     blocks = [*code(page, "yaml"), *code(page, "python")]
     return {found[1]: block for block in blocks if (found := re.match(r"# ([\w./-]+\.(?:yaml|py))\n", block))}
 
