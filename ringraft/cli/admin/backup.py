@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -30,6 +31,7 @@ from ringraft.cli.support.output import (
     with_output_options,
 )
 from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import Body, watchable
 from ringraft.client import ApiError
 from ringraft.client.admin import Admin
 
@@ -180,11 +182,17 @@ async def _download(client: Client, take: Callable[[bytes], None], params: dict[
         raise CommandFailed(ExitCode.USAGE, f"only a voter can make a backup; pass --addr {voter}") from None
 
 
+def _in_event_loop(function: Body) -> Callable[..., int | None]:
+    return wraps(function)(lambda **given: asyncio.run(function(**given)))
+
+
 @backup.command("list")
 @click.argument("store")
 @options(STORE_OPTIONS)
 @with_output_options
-def list_stored(store: str, store_endpoint: str | None, store_credentials_file: Path | None) -> None:
+@_in_event_loop
+@watchable
+async def list_stored(store: str, store_endpoint: str | None, store_credentials_file: Path | None) -> None:
     """List the backups in an object store, newest first.
 
     STORE is the cluster's data.store. The cluster need not run. Give a backup's URL to inspect or restore.
@@ -193,7 +201,7 @@ def list_stored(store: str, store_endpoint: str | None, store_credentials_file: 
     Examples:
       ringraft backup list s3://bucket/prefix
     """
-    found = asyncio.run(stored_backups(store, store_endpoint, store_credentials_file))
+    found = await stored_backups(store, store_endpoint, store_credentials_file)
     rows = [(url, _at(made_ms)) for url, made_ms in found]
     items = [{"url": url, "made_at": made_at} for url, made_at in rows]
     render({"items": items}, lambda _: print_table(("URL", "MADE"), rows))

@@ -26,8 +26,8 @@ def watchable(function: Body) -> Body:
     """Add ``--watch`` to a read-only command. Watching continues through request errors, until Ctrl-C."""
 
     @wraps(function)
-    async def run(target: Target, watch: bool, every: float, **given: Any) -> int | None:
-        refresh = partial(function, target, **given)
+    async def run(*target: Target, watch: bool, every: float, **given: Any) -> int | None:
+        refresh = partial(function, *target, **given)
         if not watch:
             return await refresh()
         import asyncio
