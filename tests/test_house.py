@@ -37,6 +37,12 @@ BANNED_CALLS = {
 }  # fmt: skip
 
 
+@functools.cache
+def nodes_of(tree: ast.AST) -> list[ast.AST]:
+    """One walk serves every rule."""
+    return list(ast.walk(tree))
+
+
 def package_of(name: str) -> str:
     """Return a module's top-level package: ``state`` for ``ringraft/state/model.py`` or ``ringraft.state.model``."""
     pieces = name.removesuffix(".py").replace("/", ".").split(".")
@@ -45,7 +51,7 @@ def package_of(name: str) -> str:
 
 def imports(tree: ast.AST) -> Iterator[tuple[str, int]]:
     """Yield each imported module with its line number, including imports inside functions."""
-    for node in ast.walk(tree):
+    for node in nodes_of(tree):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -64,7 +70,7 @@ def dotted(node: ast.expr) -> str:
 
 
 def calls(tree: ast.AST) -> Iterator[ast.Call]:
-    return (node for node in ast.walk(tree) if isinstance(node, ast.Call))
+    return (node for node in nodes_of(tree) if isinstance(node, ast.Call))
 
 
 def test_state_is_pure() -> None:
@@ -115,7 +121,7 @@ def test_only_the_composition_root_picks_a_mode() -> None:
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
         if path not in COMPOSITION_ROOT and package_of(path) != "settings"
-        for node in ast.walk(tree)
+        for node in nodes_of(tree)
         if isinstance(node, ast.If | ast.IfExp | ast.Match)
         for part in ast.walk(node.test if not isinstance(node, ast.Match) else node.subject)
         if dotted(part) in ("settings.consensus.mode", "settings.membership.mode")  # type: ignore[arg-type]
@@ -174,7 +180,7 @@ def test_only_config_reads_the_environment() -> None:
         if path not in ("ringraft/config.py", "ringraft/worker/process/warm_entry.py")
         # These two run on a bare machine, before ringraft is installed there.
         if path not in ("ringraft/release/stub.py", "ringraft/fleet/bare/main.py")
-        for node in ast.walk(tree)
+        for node in nodes_of(tree)
         if isinstance(node, ast.Attribute) and dotted(node) in ("os.environ", "os.environb", "os.getenv", "os.putenv")
     ]
     assert wrong == []
@@ -202,7 +208,7 @@ def test_no_failure_is_swallowed() -> None:
     wrong = [
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
-        for node in ast.walk(tree)
+        for node in nodes_of(tree)
         if isinstance(node, ast.ExceptHandler) and catches_everything(node) and not reports_failure(node)
     ]
     assert wrong == []
@@ -212,7 +218,7 @@ def test_no_import_error_is_ignored() -> None:
     wrong = [
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
-        for node in ast.walk(tree)
+        for node in nodes_of(tree)
         if isinstance(node, ast.ExceptHandler)
         and node.type is not None
         and {"ImportError", "ModuleNotFoundError"} & {dotted(n) for n in ast.walk(node.type) if isinstance(n, ast.expr)}
@@ -247,7 +253,7 @@ def test_no_mixins_and_no_managers() -> None:
     wrong = [
         f"{path}:{node.lineno} {node.name}"
         for path, tree in TREES.items()
-        for node in ast.walk(tree)
+        for node in nodes_of(tree)
         if isinstance(node, ast.ClassDef) and node.name.endswith(endings)
     ]
     assert wrong == []
@@ -295,12 +301,6 @@ TIMEOUT_S_MIN = 30
 REAL_CLOCKS = {"time.monotonic", "time.perf_counter", "time.time", "asyncio.get_running_loop().time"}
 TIMEOUT_POSITIONS = {"wait": 0, "join": 0, "result": 0, "settimeout": 0, "wait_for": 1, "eventually": 1}
 """Functions and methods that take a time-out, and its position among their arguments."""
-
-
-@functools.cache
-def nodes_of(tree: ast.Module) -> list[ast.AST]:
-    """One walk serves every rule."""
-    return list(ast.walk(tree))
 
 
 def find_all(tree: ast.Module, kind: Any) -> list[Any]:

@@ -24,16 +24,23 @@ TIERS = {
         "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
         # The simulator with all its monitors, and the checkers that judge it.
         "chaos/test_sim.py", "chaos/test_conservation.py", "chaos/test_linearizability.py",
-        # What every user meets first: the queue's API, a worker and an authenticated cluster.
-        "integration/test_contract_queue.py", "integration/test_contract_conventions.py",
-        "integration/test_contract_worker.py", "defences/test_authorization.py",
+        # What every user meets first: the queue's API and an authenticated cluster.
+        "integration/test_contract_queue.py", "defences/test_authorization.py",
     ),
     "rest": (
         # Whole clusters of real processes.
         "integration", "defences", "properties", "run/test_cluster.py", "run/test_dev.py", "run/test_lightning.py",
         "node/enrolment", "node/test_cluster_process.py", "membership/conformance", "relay/test_nat.py",
         "relay/test_thin_link.py",
-        "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py",
+        "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py", "cli/demo/test_processes.py",
+        "compat/test_release.py", "relay/test_relaying.py",
+        # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
+        "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
+        "worker/process/test_programs.py", "worker/process/test_warm.py", "games/test_stage.py",
+        "games/test_katago_example.py", "training/builtin/test_selfplay.py",
+        # Statistics and schedules that need many samples, and stores that need many files.
+        "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
+        "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
@@ -46,7 +53,7 @@ TIERS = {
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",
         "training/builtin/test_learning.py", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
-        "consensus/modes/test_election_model.py", "chaos", "bench",
+        "consensus/modes/test_election_model.py", "chaos", "bench", "api/server/test_json.py", "test_sandbox.py",
     ),
 }  # fmt: skip
 """``bin/test`` runs the default tier, and ``bin/test --rest`` the other. ``.ci/run`` runs both."""

@@ -264,23 +264,26 @@ async def test_the_document_is_generated_once_and_in_time_slices(node: FakeNode)
 async def test_every_example_matches_its_schema(node: FakeNode) -> None:
     assert node.server is not None and node.server.app is not None
     doc = document(node.server.app[ROUTES], timeout_s_max=30)
+
+    @functools.cache
+    def validator_of(schema: str):
+        whole = {**json.loads(schema), "components": doc["components"]}
+        return jsonschema_rs.Draft202012Validator(whole, validate_formats=True)
+
     for path, operations in doc["paths"].items():
         for method, operation in operations.items():
             for status, shown in operation["responses"].items():
                 response = resolve_ref(doc, shown)
                 assert response["description"], (path, method, status)
                 for media in response.get("content", {}).values():
-                    schema = {**media["schema"], "components": doc["components"]}
-                    validator = jsonschema_rs.Draft202012Validator(schema, validate_formats=True)
+                    validator = validator_of(json.dumps(media["schema"]))
                     for example in (resolve_ref(doc, one)["value"] for one in media.get("examples", {}).values()):
                         errors = [str(error) for error in validator.iter_errors(example)]
                         assert not errors, (path, method, status, errors)
             body = operation.get("requestBody")
             if body is not None and "application/json" in body["content"]:
                 media = body["content"]["application/json"]
-                schema = {**media["schema"], "components": doc["components"]}
-                validator = jsonschema_rs.Draft202012Validator(schema, validate_formats=True)
-                assert validator.is_valid(media["example"]), (path, method)
+                assert validator_of(json.dumps(media["schema"])).is_valid(media["example"]), (path, method)
 
 
 async def test_every_code_is_documented_somewhere(node: FakeNode) -> None:
