@@ -2,7 +2,7 @@
 
     python -m bench.distance                          30, 80, 150 and 250 ms apart, 0.5% packet loss, 8 writers
     python -m bench.distance --rtt 150 --loss 0 --writers 200 --failovers 0
-    python -m bench.distance --timers default         the default timeouts instead of those in docs/sizing.md
+    python -m bench.distance --timers default         the default timeouts instead of those in docs/operations/sizing.md
     python -m bench.distance --build ../ringraft-old  the voters of another checkout
 
 Three voters run in their own network namespaces, joined by a switch that delays and drops packets between them. The

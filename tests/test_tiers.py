@@ -32,7 +32,8 @@ def test_each_entry_exists_and_is_listed_once(entries):
 
 
 def test_the_tests_that_a_guarantee_names_are_in_the_default_tier():
-    named = [ROOT / name for name in re.findall(r"tests/[\w/]+\.py", (ROOT / "docs/guarantees.md").read_text())]
+    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    named = [ROOT / name for name in re.findall(r"tests/[\w/]+\.py", page)]
     assert named and chosen(named) == named
 
 

@@ -8,5 +8,9 @@ scrape_configs:
     # A cluster with a secret requires a reader token: ringraft token create reader --name prometheus
     # authorization:
     #   credentials_file: /etc/prometheus/ringraft-token
+    # A cluster with TLS also requires its authority's certificate:
+    # scheme: https
+    # tls_config:
+    #   ca_file: /etc/prometheus/ringraft-ca.pem
     static_configs:
       - targets: [127.0.0.1:8770]

@@ -1,4 +1,4 @@
-"""The sizes that docs/sizing.md gives for ratings."""
+"""The sizes that docs/operations/sizing.md gives for ratings."""
 
 import re
 

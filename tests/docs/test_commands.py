@@ -16,19 +16,27 @@ from tests.integration.cluster import ROOT, call, clean_environment
 from tests.node.processes import free_ports
 from tests.waiting import eventually
 
-README, NODES = "README.md", "docs/nodes.md"
+README, NODES = "README.md", "docs/operations/by-hand.md"
 SINGLE_NODE_COMMANDS = commands(code(README, "bash")[-1])
 """The README's commands that start a single voter and a worker. Its other commands run against these nodes."""
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 TESTED_ELSEWHERE = {
-    "docs/fleet.md": "tests/fleet/test_rolling.py",
-    "docs/machines.md": "tests/integration/test_pool_providers.py",
+    "docs/operations/deploy.md": "tests/fleet/test_rolling.py",
+    "docs/operations/upgrade.md": "tests/fleet/test_rolling.py",
+    "docs/reference/fleet.md": "tests/fleet/test_rolling.py",
+    "docs/reference/earlier-orchestrator.md": "tests/fleet/test_rolling.py",
+    "docs/how-to/rent-gpus.md": "tests/docs/test_renting.py",
+    "docs/how-to/slurm.md": "tests/integration/test_pool_providers.py",
+    "docs/how-to/join-a-machine.md": "tests/node/enrolment/test_joining.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/running-jobs.md": "tests/run/test_dev.py",
     "docs/going-back.md": "tests/integration/test_rollback.py",
-    "docs/secure.md": "tests/tls/test_secure_docs.py",
-    "bin/ringraft node empty-log --data-dir data/n3": "tests/rescue/test_empty_log.py",
-    "bin/ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",
+    "docs/operations/secure.md": "tests/tls/test_secure_docs.py",
+    "docs/reference/security.md": "tests/tls/test_secure_docs.py",
+    "ringraft node empty-log --data-dir data/n3": "tests/rescue/test_empty_log.py",
+    "ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",
+    "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772": "tests/rescue/test_recover.py",
+    "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772 --confirm CLUSTER_ID": "tests/rescue/test_recover.py",
     "bin/demo": "tests/cli/demo/test_processes.py",
     "ringraft notify add": "tests/integration/test_notify.py",
     "ringraft notify test": "tests/integration/test_notify.py",
@@ -183,7 +191,7 @@ def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    """The cluster that docs/nodes.md starts, with one completed item to fill the placeholders ``ID`` and ``SHA256``."""
+    """The cluster that ``NODES`` starts, with one completed item to fill the placeholders ``ID`` and ``SHA256``."""
     terminal = Terminal(tmp_path_factory.mktemp("nodes"), port_map(), {})
     try:
         run_all(terminal, [each for line in listed(NODES) for each in for_each_peer(line)])

@@ -150,7 +150,7 @@ def test_each_script_runs_a_fleet_subcommand(script: Path, tmp_path: Path) -> No
     for runner in (["sh"], [sys.executable], []):
         completed = subprocess.run([*runner, str(copy), "--nodes", "a b"], capture_output=True, text=True, check=True)
         assert completed.stdout == f"-m ringraft fleet {verb} --nodes a b\n"
-    assert f"`bin/{script.name}` | `ringraft fleet {verb}`" in (ROOT / "docs" / "fleet.md").read_text()
+    assert f"`bin/{script.name}` | `ringraft fleet {verb}`" in (ROOT / "docs/reference/fleet.md").read_text()
 
 
 def test_there_are_the_seven_scripts() -> None:
@@ -161,7 +161,9 @@ def test_every_documented_option_exists() -> None:
     known = {
         option for command in fleet.commands.values() for p in command.params for option in (*p.opts, *p.secondary_opts)
     }
-    named = set(re.findall(r"(?<![\w-])(--[a-z][a-z0-9-]+|-v)\b", (ROOT / "docs" / "fleet.md").read_text()))
+    pages = ("reference/fleet.md", "operations/deploy.md")
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    named = set(re.findall(r"(?<![\w-])(--[a-z][a-z0-9-]+|-v)\b", text))
     assert named - known == set()
 
 

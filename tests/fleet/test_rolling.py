@@ -256,8 +256,14 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
         "ringraft fleet local": "Leader: n",
     }
     # The last block changes a voter's /etc, which these machines share with this one. test_systemd.py runs it.
-    *blocks, on_voters = code("docs/fleet.md", "bash")
-    lines = [line for block in blocks for line in commands(block)]
+    *blocks, on_voters = code("docs/reference/fleet.md", "bash")
+    lines = [
+        *listed("docs/operations/deploy.md"),
+        *listed("docs/operations/upgrade.md"),
+        *(line for line in listed("docs/operations/secure.md") if line.startswith("ringraft fleet")),
+        *(line for block in blocks for line in commands(block)),
+        *listed("docs/reference/earlier-orchestrator.md"),
+    ]
     assert "login.example" in on_voters and not [line for line in lines if " /etc" in line]
     assert set(expected) <= set(lines)
     for line in lines:
@@ -269,12 +275,12 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(1500)
 def test_a_secure_cluster_on_three_hosts_in_one_command(checkout: Machines) -> None:
-    """Runs the first two commands of ``docs/secure.md``, given a host list and a known-hosts file."""
+    """A deployment needs only a host list and a known-hosts file."""
     directory = checkout.directory
     checkout.write_hosts(["n1", "n2", "n3"])
     os.replace(directory / "hosts.yaml", directory / "config" / "distributed_hosts.yaml")
     shutil.copy(checkout.known_hosts, directory / ".ssh" / "known_hosts")
-    for line in listed("docs/secure.md")[:2]:
+    for line in ("ringraft fleet deploy", "ringraft status"):
         completed = succeeds(run_documented(checkout, line))
     assert re.search(r"^n3 +(leader|follower)", completed.stdout, re.MULTILINE), completed.stdout
     keys = {(checkout.disk(name) / "etc" / "node.pem").read_text() for name in checkout.names}
@@ -292,7 +298,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
     if line.startswith("ssh-keyscan"):
         lines = [line.replace("198.51.100.10", machines.address(name)) for name in machines.names]
         line = "; ".join(lines)
-    if line.startswith(("ringraft import", "ringraft status")):
+    if line.startswith(("ringraft import", "ringraft status", "ringraft backup")):
         return machines.as_operator(sys.executable, "-m", *shlex.split(line))
     if line.startswith("ringraft fleet"):
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]

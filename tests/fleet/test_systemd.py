@@ -192,7 +192,7 @@ def test_the_units_user_logs_in_to_slurm_as_the_docs_say(booted: Booted) -> None
         "printf '#!/bin/sh\\necho gpu:stub:1' >/usr/local/bin/sinfo; chmod +x /usr/local/bin/sinfo",
     )
     assert "cannot log in" in booted.ringraft("pool", "offers", "pool.yaml").stderr
-    page = (ROOT / "docs" / "fleet.md").read_text().partition("### Slurm under systemd")[2]
+    page = (ROOT / "docs" / "reference" / "fleet.md").read_text().partition("### Slurm under systemd")[2]
     booted.shell("n1", page.split("```")[1].removeprefix("bash").replace("login.example", "127.0.0.1"))
     succeeds(booted.fleet("start", "--restart"))
     assert "only stub" in booted.ringraft("pool", "offers", "pool.yaml").stderr

@@ -98,12 +98,12 @@ def test_every_alert_uses_metrics_that_nodes_export(prometheus: str) -> None:
 
 
 def test_every_alert_has_a_runbook_section() -> None:
-    text = (ROOT / "docs" / "failures.md").read_text("utf-8")
+    text = (ROOT / "docs" / "reference" / "failures.md").read_text("utf-8")
     anchors = {
         re.sub(r"[^a-z0-9 -]", "", line[3:].lower()).replace(" ", "-")
         for line in text.splitlines()
         if line[:3] == "## "
     }
-    runbooks = re.findall(r"runbook: docs/failures.md#(\S+)", ALERTS.read_text("utf-8"))
+    runbooks = re.findall(r"runbook: docs/reference/failures.md#(\S+)", ALERTS.read_text("utf-8"))
     assert len(runbooks) == len(RULES)
     assert set(runbooks) <= anchors

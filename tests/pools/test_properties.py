@@ -18,7 +18,7 @@ from tests.pools.market import Access
 from tests.pools.world import simulated
 
 OVERRUN_S = 180
-"""docs/machines.md: the bill passes the budget by at most this long of a full pool, plus the time of outages."""
+"""docs/reference/pools.md: the bill passes the budget by at most this long of a full pool, plus the time of outages."""
 PRICE_MAX = 0.4
 CHAOS_S = 700
 

@@ -1,4 +1,4 @@
-"""Runs the manual set-up commands of ``docs/secure.md`` on three loopback addresses."""
+"""Runs the manual set-up commands of ``docs/operations/secure.md`` on three loopback addresses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import code, commands
+from tests.docs.pages import code, commands, listed
 from tests.integration.cluster import clean_environment
 from tests.node.processes import ROOT, free_ports
 from tests.waiting import eventually
@@ -86,7 +86,8 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is one of the commands")
 @pytest.mark.long
 def test_the_documented_manual_setup_works(shell: Shell) -> None:
-    _, make, start, join, look, trust, renew = (commands(block) for block in code("docs/secure.md", "bash"))
+    person, _, make, start, join, look, renew = (commands(block) for block in code("docs/operations/secure.md", "bash"))
+    trust = listed("docs/reference/security.md")
     for line in make:
         shell.run(line)
     for name, address in (("n1", "10.0.0.1"), ("n2", "10.0.0.2"), ("n3", "10.0.0.3")):
@@ -103,7 +104,7 @@ def test_the_documented_manual_setup_works(shell: Shell) -> None:
     status, health = (shell.run(line) for line in look)
     assert "n3" in status
     assert json.loads(health)["node_id"] == "n1"
-    for line in trust:
+    for line in (*person, *trust):
         shell.run(f"{line} {look[0].partition(' status ')[2]}")
     assert shell.run(look[0].replace(" status ", " token list ")).count("trusted") == 2
     shown, _ = (shell.run(line) for line in renew)
