@@ -30,13 +30,14 @@ def write(directory: Path) -> None:
 def settings() -> Iterator[str]:
     """A table a section, from the comments of ``config/defaults.yaml``."""
     yield "# Settings\n"
-    yield "Say one by `--set section.key=value`, `RINGRAFT_SECTION__KEY` in the environment, or in a file. What is"
-    yield "marked cluster-wide counts when the log is new; later `ringraft config set` changes it for all nodes."
+    yield "Change a setting with `--set section.key=value`, with the variable `RINGRAFT_SECTION__KEY`, or in a file."
+    yield "A node's own value of a cluster-wide setting counts only when the cluster is created. After that,"
+    yield "`ringraft config set` changes it for all nodes."
     for line in defaults_text().splitlines():
         if line.startswith("profiles:"):
             return
         if found := re.fullmatch(r"([a-z]+):", line):
-            yield f"\n## {found[1]}\n\n| setting | default | |\n|---|---|---|"
+            yield f"\n## {found[1]}\n\n| Setting | Default | Meaning |\n|---|---|---|"
         elif found := re.fullmatch(r"  ([a-z_]+): +(.*?) +# (.*)", line):
             yield f"| `{found[1]}` | `{found[2]}` | {cell(found[3])} |"
 
@@ -44,7 +45,7 @@ def settings() -> Iterator[str]:
 def commands() -> Iterator[str]:
     """Each command with its own help."""
     yield "# Commands\n"
-    yield "Every command has `--help`. `--json` answers for programs."
+    yield "This page has the `--help` of every command. For output that a program can read, pass `--json`."
     yield from _command(ringraft, "ringraft", 2)
 
 
@@ -65,16 +66,16 @@ def rest() -> Iterator[str]:
     plain = load_settings({}, env={})
     table = route_table(Submission(plain.limits()), timeout_s_max=plain.http.request_timeout_max_s)
     document = openapi.document(table, timeout_s_max=plain.http.request_timeout_max_s)
-    yield "# REST interface\n"
-    yield "Any node answers. The whole document, with the form of each request and answer, is at"
-    yield "`/openapi.json` of any node."
+    yield "# HTTP API\n"
+    yield "You can send any request to any node. Each node also serves `/openapi.json`, which describes the fields of"
+    yield "every request and response."
     by_tag: dict[str, list[str]] = {}
     for path, item in document["paths"].items():
         for method, operation in item.items():
             if isinstance(operation, dict) and "summary" in operation:
                 by_tag.setdefault(operation["tags"][0], []).append(_row(method, path, operation))
     for tag, rows in sorted(by_tag.items()):
-        yield f"\n## {tag}\n\n| request | |\n|---|---|"
+        yield f"\n## {tag}\n\n| Request | Purpose |\n|---|---|"
         yield from rows
 
 

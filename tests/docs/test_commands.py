@@ -29,7 +29,13 @@ TESTED_ELSEWHERE = {
     "docs/how-to/slurm.md": "tests/integration/test_pool_providers.py",
     "docs/how-to/join-a-machine.md": "tests/node/enrolment/test_joining.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
-    "docs/running-jobs.md": "tests/run/test_dev.py",
+    "docs/tutorials/sweep.md": "tests/run/test_dev.py",
+    "docs/how-to/run-a-program.md": "tests/run/test_dev.py",
+    "docs/how-to/compare-runs.md": "tests/run/test_dev.py",
+    "docs/how-to/checkpoints.md": "tests/run/test_dev.py",
+    "docs/how-to/several-machines.md": "tests/run/test_dev.py",
+    "docs/how-to/gpus.md": "tests/run/test_dev.py",
+    "ringraft dashboard": "tests/dashboard/test_dashboard_command.py",
     "docs/going-back.md": "tests/integration/test_rollback.py",
     "docs/operations/secure.md": "tests/tls/test_secure_docs.py",
     "docs/reference/security.md": "tests/tls/test_secure_docs.py",
@@ -44,7 +50,7 @@ TESTED_ELSEWHERE = {
     "bin/ringraft game add examples/alphazero": "tests/integration/test_own_game_dev.py",
     "bin/ringraft loop start board_type=connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
     "bin/ringraft dev": "tests/cli/demo/test_processes.py",
-    "bin/ringraft dev kill leader": "tests/cli/demo/test_processes.py",
+    "ringraft dev kill leader": "tests/cli/demo/test_processes.py",
     "prometheus --config.file=config/prometheus/prometheus.yaml": "tests/ops/test_prometheus.py",
 }
 """Pages and commands that other tests run, because they need other machines or take long."""
@@ -55,6 +61,7 @@ NOT_RUN = {
 REFUSED = {
     r"ringraft recover (?!.*--confirm)": "--confirm",
     r"ringraft token create": "this cluster has no secret",
+    r"ringraft work why too-large": "cannot run it",
     r"ringraft work why": "it is COMPLETED",
 }
 """Patterns of the commands that exit with code 1 here, each with a text that it must print."""
@@ -97,6 +104,7 @@ class Terminal:
         """Create the scripts of ``bin/``, the installed command, and the files that the docs assume a reader has."""
         for name, module in (
             ("installed/ringraft", "ringraft"),
+            ("installed/ringraft-worker", "ringraft.cli.worker"),
             ("bin/ringraft", "ringraft"),
             ("bin/ringraft-voter", "ringraft.cli.voter"),
             ("bin/ringraft-worker", "ringraft.cli.worker"),
@@ -212,7 +220,7 @@ def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: P
         (tmp_path / "mine.yaml").write_text(text)
     for name, text in files(page).items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
-        (tmp_path / name).write_text(text)
+        (tmp_path / name).write_text(text.replace("/path/to", str(tmp_path)))
     try:
         run_all(terminal, commands_to_run(page))
     finally:

@@ -1,17 +1,17 @@
-"""Runs the programs of ``docs/python.md`` as written, against a real node."""
+"""Runs the programs of ``docs/reference/python.md`` as written, against a real node."""
 
 from __future__ import annotations
 
-import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
+from tests.docs.pages import code
 from tests.integration.cluster import ROOT, Cluster, clean_environment
 from tests.waiting import HANG_S, eventually
 
-PROGRAMS = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.MULTILINE | re.DOTALL)
+PROGRAMS = code("docs/reference/python.md", "python")
 EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "2 2000 False", "at work on cat.png"]
 """The expected output of the programs that exit by themselves."""
 TRAINING = next(program for program in PROGRAMS if "Loops" in program)
@@ -35,8 +35,8 @@ def test_every_program_of_the_page_does_what_the_page_says(tmp_path: Path) -> No
         ending = [program for program in PROGRAMS if "until Ctrl-C" not in program and program != TRAINING]
         for program, expected in zip(ending, EXPECTED_OUTPUTS, strict=True):
             process = start_program(program, cluster, tmp_path / "output")
-            code, text = process.wait(60), (tmp_path / "output").read_text()
-            assert (code, expected in text) == (0, True), text
+            status, text = process.wait(60), (tmp_path / "output").read_text()
+            assert (status, expected in text) == (0, True), text
         events_output = tmp_path / "lasting1"
         eventually(
             lambda: events_output.read_text().count("completed") == 5 and "n1 leads since" in events_output.read_text()
@@ -46,8 +46,8 @@ def test_every_program_of_the_page_does_what_the_page_says(tmp_path: Path) -> No
             process.wait(HANG_S)
         cluster.worker("w1")
         lasting.append(start_program(TRAINING.replace("generations=2", TINY), cluster, tmp_path / "output"))
-        code, text = lasting[-1].wait(240), (tmp_path / "output").read_text()
-        assert (code, "done 4 games\n" in text, " Elo\n" in text) == (0, True, True), text
+        status, text = lasting[-1].wait(240), (tmp_path / "output").read_text()
+        assert (status, "done 4 games\n" in text, " Elo\n" in text) == (0, True, True), text
     finally:
         for process in lasting:
             process.kill()

@@ -1,6 +1,7 @@
-"""``ringraft run`` on a dev cluster: who may run commands, and the commands of docs/running-jobs.md as written."""
+"""``ringraft run`` on a dev cluster: who may run commands, and the commands of the manual's pages on jobs."""
 
 import json
+import re
 import shutil
 import signal
 import subprocess
@@ -9,7 +10,7 @@ import sys
 import pytest
 
 from ringraft.base import run_config
-from tests.docs.pages import code, listed
+from tests.docs.pages import code, files, listed
 from tests.forking import clean_environment
 from tests.integration.cluster import call
 from tests.node.processes import ROOT, STEADY, free_ports
@@ -17,7 +18,7 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
 END_S = 300
-PAGE = "docs/running-jobs.md"
+TUTORIAL = "docs/tutorials/sweep.md"
 
 
 class Dev:
@@ -69,9 +70,9 @@ def torch():
         pytest.skip("the python3 on PATH has no torch")
 
 
-def printed(*fragments):
-    [line] = [line for line in listed(PAGE) if all(fragment in line for fragment in fragments)]
-    return line
+def how_to(name, *fragments):
+    """The commands of a how-to page that contain all the fragments."""
+    return [line for line in listed(f"docs/how-to/{name}.md") if all(fragment in line for fragment in fragments)]
 
 
 def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
@@ -103,20 +104,53 @@ def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
 
 @pytest.mark.long
 def test_the_array_of_the_page_is_cancelled_retried_and_awaited(dev):
-    *_, waited, _ = [dev.type(line) for line in listed(PAGE) if "seeds" in line or line == "ringraft work list"]
+    lines = [line for line in how_to("run-a-program") if "seeds" in line or line == "ringraft work list"]
+    *_, waited, _ = map(dev.type, lines)
     assert waited.stdout.count("COMPLETED") == 100
 
 
 @pytest.mark.long
+def test_the_input_of_the_page_reaches_its_program(dev):
+    [line] = how_to("run-a-program", "--input")
+    assert dev.type(line).stdout == "4 sweep.csv\n"
+
+
+@pytest.mark.long
+def test_the_items_of_the_page_on_gpus_say_why_they_wait(dev):
+    for line in how_to("gpus", "ringraft run"):
+        dev.type(line)
+    [why] = how_to("gpus", "work why")
+    assert "w1 cannot run it" in dev.type(why, 1).stdout
+
+
+@pytest.mark.long
 @pytest.mark.usefixtures("torch")
-def test_the_sweep_of_the_page_brings_back_a_model_for_each_row(dev):
-    assert dev.type(printed("--each examples/sweep")).stdout.count('"loss"') == 3
-    assert len({path.read_bytes() for path in dev.directory.glob("results/*/model.pt")}) == 3
-    comparing = [line for line in listed(PAGE) if line.startswith("ringraft work") and "--group sweep" in line]
-    best, worst, *_ = (dev.type(line).stdout.splitlines()[1:2] for line in comparing)
-    assert best != worst and (dev.directory / "sweep.csv").read_text().startswith("work_id,state,hidden,lr,loss,")
-    assert "step 200: loss" in dev.type(printed("examples/sweep", "--lr 0.02")).stdout
-    [program] = [text for text in code(PAGE, "python") if "queue.run(" in text]
+def test_the_single_run_of_the_page_is_followed_and_downloaded(dev):
+    followed, shown, logs, _ = map(dev.type, how_to("run-a-program", "first-run"))
+    assert "step 200: loss" in followed.stdout and logs.stdout == followed.stdout and "COMPLETED" in shown.stdout
+    assert (dev.directory / "results" / "model.pt").is_file()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("torch")
+def test_the_sweep_of_the_tutorial_brings_back_a_model_for_each_row_and_is_compared(dev):
+    [rows] = [text for text in code(TUTORIAL, "text") if text.startswith("lr,hidden")]
+    (dev.directory / "mysweep").mkdir()
+    for name, text in (files(TUTORIAL) | {"mysweep/sweep.csv": rows}).items():
+        (dev.directory / name).write_text(text)
+    for line in listed(TUTORIAL):
+        if not line.startswith("ringraft dev"):  # This cluster is running, and has only one voter.
+            dev.type(line)
+    assert len({path.read_bytes() for path in dev.directory.glob("results/*/model.pt")}) == 6
+    by_last, by_lowest, *_ = (dev.type(line).stdout.splitlines() for line in how_to("compare-runs"))
+    assert [row.split()[0] for row in by_last] != [row.split()[0] for row in by_lowest]
+    assert (dev.directory / "table.csv").read_text().startswith("work_id,state,hidden,lr,val_loss,")
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("torch")
+def test_the_python_program_of_the_page_downloads_the_best_model(dev):
+    [program] = code("docs/how-to/python.md", "python")
     (dev.directory / "page.py").write_text(program.replace("127.0.0.1:8770", dev.url))
     assert dev.type(f"{sys.executable} page.py").stdout.startswith("0.01 ")
     assert (dev.directory / "best" / "model.pt").is_file()
@@ -126,7 +160,22 @@ def test_the_sweep_of_the_page_brings_back_a_model_for_each_row(dev):
 @pytest.mark.usefixtures("torch")
 @pytest.mark.parametrize(("launcher", "size"), [("python3", 2), ("torchrun", 4)])
 def test_the_all_reduce_of_the_page_sums_over_both_workers(dev, launcher, size):
-    output = dev.type(printed("--nodes 2", f"-- {launcher}")).stdout
+    [line] = how_to("several-machines", f"-- {launcher}")
+    output = dev.type(line).stdout
     for rank in range(size):
         assert json.dumps({"rank": rank, "world_size": size, "sum": size * (size + 1) // 2}) in output
     assert "[rank 1] " in output
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("torch")
+def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
+    run, show, kill, logs = how_to("checkpoints")
+    dev.type(run)
+    item = eventually(
+        lambda: "checkpoint" in (found := call(dev.url, "GET", "/work/item/resume").ok()) and found, END_S
+    )
+    assert "checkpoint" in dev.type(show).stdout
+    dev.type(kill.replace("w1", item["lease"]["node_id"]))
+    starts = re.findall(r"starting after step (\d+)", dev.type(logs).stdout)
+    assert int(starts[-1]) > 0

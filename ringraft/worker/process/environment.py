@@ -1,4 +1,4 @@
-"""Builds the environment variables of an item's program. ``docs/programs.md`` lists them all."""
+"""Builds the environment variables of an item's program. ``docs/reference/programs.md`` lists them all."""
 
 from __future__ import annotations
 

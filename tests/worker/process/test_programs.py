@@ -161,7 +161,7 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
         "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "RINGRAFT_ITEM_FILE", "RINGRAFT_RESULT_FILE", "RINGRAFT_ERROR_FILE",
         "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR", "RINGRAFT_METRICS_FILE", "RINGRAFT_CHECKPOINT_DIR",
     }  # fmt: skip
-    page = (ROOT / "docs" / "programs.md").read_text()
+    page = (ROOT / "docs" / "reference" / "programs.md").read_text()
     listed = {*found.keys() - given.keys() - declared.keys(), *inherited.INHERITED, *inherited.INHERITED_PREFIXES}
     assert [name for name in listed if f"`{name}" not in page] == []
 
