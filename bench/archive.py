@@ -120,7 +120,7 @@ async def compare(archive: Archive, work_type: str | None) -> None:
     keys = await archive.read(partial(retired.newest_keys, group=LOOP, work_type=work_type, limit=LOOP_ROWS_MAX))
     packed, _ = await archive.read(partial(retired.bodies, keys=list(keys), bytes_max=1 << 30, only_retryable=False))
     builder = Builder(len(keys), "")
-    for _step in (*add_items(builder, [item_of(body) for body in packed], {}), *builder.finish()):
+    for _step in (*add_items(builder, [item_of(body) for body in packed], {}, {}), *builder.finish()):
         pass
 
 

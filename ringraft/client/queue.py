@@ -150,8 +150,9 @@ class Queue:
         """Return the rows of ``ringraft work compare``: each item's parameters, results and last metrics.
 
         ``sort`` is a column for lowest first, or ``-`` and a column for highest first; by default the best row comes
-        first. Failed items follow the others. NaN, which is a float here, and None come last. A row also has
-        ``work_id``, ``state``, ``diverged`` and ``error``. Warns with ``warnings`` if rows or columns are left out.
+        first. ``min.NAME`` or ``max.NAME`` adds these two columns, with the lowest and the highest value of a metric.
+        Failed items follow the others. NaN, which is a float here, and None come last. A row also has ``work_id``,
+        ``state``, ``diverged`` and ``error``. Warns with ``warnings`` if rows or columns are left out.
         """
         query = comparison.chosen(group, work_ids) | {"sort": sort, "state": state}
         table = await comparison.read_table(self.client, query, limit)

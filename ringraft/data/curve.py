@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from ringraft.base.dotted import flat
+from ringraft.base.dotted import NAME_CHARS_MAX, flat
 from ringraft.data.output import Point
 from ringraft.responses.parts import Json
 from ringraft.responses.work import Divergence
@@ -22,22 +22,53 @@ def x_field(point: Mapping[str, Any]) -> str | None:
     return next((name for name in X_FIELDS if type(point.get(name)) in (int, float)), None)
 
 
-def join(attempts: Sequence[Sequence[Point]]) -> list[Json]:
-    """The points of all attempts, oldest first.
+def written(attempts: Sequence[Sequence[Point]]) -> list[Json]:
+    """The points of all attempts as they were written, oldest first."""
+    return [json.loads(point.text) for attempt in attempts for point in attempt]
 
-    An attempt that resumes from a checkpoint repeats the steps after it. Its points replace those of earlier attempts
-    from its first step on. Each series is cut separately: an evaluation at step 0 does not erase the training loss.
+
+def join(attempts: Sequence[Sequence[Point]]) -> list[Json]:
+    """The points of all attempts, oldest first, without the values that a resumed program has computed again.
+
+    As in TensorBoard, a value whose step goes back replaces those of the same metric from that step on. So an
+    evaluation at step 0 does not erase the training loss. Two cases are no resumption, and replace nothing: an attempt
+    writes one step several times in a row, or the steps start again in a later epoch.
     """
-    joined: list[list[Json]] = []
-    resumed_at: dict[frozenset[str], float] = {}
-    for attempt in reversed(attempts):
-        points = [json.loads(point.text) for point in attempt]
-        placed = [(point, frozenset(point), x_field(point)) for point in points]
-        joined.append([one for one, kind, x in placed if x is None or one[x] < resumed_at.get(kind, float("inf"))])
-        for point, kind, x in placed:
-            if x is not None:
-                resumed_at[kind] = min(point[x], resumed_at.get(kind, point[x]))
-    return [point for points in reversed(joined) for point in points]
+    points = written(attempts)
+    attempt_of = [number for number, attempt in enumerate(attempts) for _ in attempt]
+    curves: dict[tuple[str, str], list[int]] = {}
+    replaced: dict[int, set[str]] = {}
+    for index, point in enumerate(points):
+        if (x := x_field(point)) is None:
+            continue
+        for name in _metrics(point) or [""]:
+            kept = curves.setdefault((x, name), [])
+            if kept and (point[x] < points[kept[-1]][x] or attempt_of[kept[-1]] != attempt_of[index]):
+                while kept and _is_repeated(points[kept[-1]], point, x):
+                    replaced.setdefault(kept.pop(), set()).add(name)
+            kept.append(index)
+    for index, names in replaced.items():
+        points[index] = _without(points[index], names)
+    return [point for index, point in enumerate(points) if index not in replaced or _metrics(point)]
+
+
+def _metrics(point: Json) -> list[str]:
+    values = flat(point).items()
+    return [name for name, one in values if name not in X_FIELDS and (type(one) in (int, float) or one in NOT_FINITE)]
+
+
+def _is_repeated(old: Json, new: Json, x: str) -> bool:
+    has_epochs = all(type(point.get("epoch")) in (int, float) for point in (old, new))
+    return bool(old[x] >= new[x] and not (has_epochs and old["epoch"] < new["epoch"]))
+
+
+def _without(point: Json, names: set[str], prefix: str = "") -> Json:
+    named = ((key, f"{prefix}{key}"[:NAME_CHARS_MAX], value) for key, value in point.items())
+    return {
+        key: _without(value, names, f"{name}.") if isinstance(value, dict) else value
+        for key, name, value in named
+        if name not in names
+    }
 
 
 def divergences(points: Sequence[Mapping[str, Any]]) -> dict[str, Divergence]:

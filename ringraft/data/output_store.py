@@ -286,8 +286,12 @@ class OutputStore:
             found.setdefault((work_id, created_at), []).append(text)
         return found
 
-    def points(self, streams: Sequence[Stream]) -> list[list[Point]]:
-        """Return each stream's points, downsampled to fit ``CURVE_POINTS_MAX`` and ``CURVE_BYTES_MAX`` in total."""
+    def points(self, streams: Sequence[Stream], metric: str = "") -> list[list[Point]]:
+        """Return each stream's points, downsampled to fit ``CURVE_POINTS_MAX`` and ``CURVE_BYTES_MAX`` in total.
+
+        With the dotted name of a ``metric``, the points that cannot have it are left out.
+        """
+        word = json.dumps(metric.rpartition(".")[2])[1:-1]
         query = "SELECT series, count(*), total(length(text)), max(place) FROM points WHERE stream = ? GROUP BY series"
         summaries = [self._select(query, stream.id) for stream in streams]
         counts, sizes = Counter[int](), Counter[int]()
@@ -298,7 +302,7 @@ class OutputStore:
         share = CURVE_BYTES_MAX // max(1, len(counts))
         query = (
             "SELECT number, series, place, text FROM points"
-            " WHERE stream = ? AND series = ? AND (place % ? = 0 OR place = ?)"
+            " WHERE stream = ? AND series = ? AND (place % ? = 0 OR place = ?) AND instr(text, ?)"
         )
         found = []
         for stream, summary in zip(streams, summaries, strict=True):
@@ -306,6 +310,6 @@ class OutputStore:
             for series, _, _, last in summary:
                 factor = 1 + max(counts[series] // CURVE_POINTS_MAX, sizes[series] // share)
                 stride = factor * (stream.strides[series] if series < len(stream.strides) else 1)
-                points += [Point(*row) for row in self._select(query, stream.id, series, stride, last)]
+                points += [Point(*row) for row in self._select(query, stream.id, series, stride, last, word)]
             found.append(sorted(points))
         return found

@@ -317,7 +317,7 @@ class GroupRow(TypedDict):
 
 class Column(TypedDict):
     name: str
-    kind: Literal["param", "result", "metric"]
+    kind: Literal["param", "result", "metric", "extreme"]
     better: Literal["lower", "higher"] | None
 
 

@@ -15,7 +15,7 @@ const LABEL_PARAMETERS_MAX = 3;
 const BEST_PARAMETERS_MAX = 8;
 /** With more parameters than this, the results come first, so that they are on the screen. */
 const LEADING_PARAMETERS_MAX = 6;
-const KINDS = { param: "Parameters", result: "Results", metric: "Last metrics" };
+const KINDS = { param: "Parameters", extreme: "Lowest and highest", result: "Results", metric: "Last metrics" };
 const NOT_FINITE = ["NaN", "Infinity", "-Infinity"];
 
 /** The last load. A change of the chart alone reuses its table, and a finished row's curve is not read again. */
@@ -31,7 +31,7 @@ export async function loadComparison(params) {
   if (table === null) return null;
   // A loop's trainings differ only in hashes and seeds.
   if (isLoopId(group)) table.columns = table.columns.filter(({ kind }) => kind !== "param");
-  const metric = [params.metric, sortedBy(table)?.name, "loss", ...table.metrics].find((name) =>
+  const metric = [params.metric, sortedMetric(table), "loss", ...table.metrics].find((name) =>
     table.metrics.includes(name),
   );
   const ids = metric === undefined ? [] : plottedIds(table, params);
@@ -74,6 +74,8 @@ function toggled(ids, id) {
 
 const sortName = (table) => table.sort?.replace(/^[-+]/, "");
 const sortedBy = (table) => table.columns.find(({ name }) => name === sortName(table));
+const sortedMetric = (table, column = sortedBy(table)) =>
+  column?.kind === "extreme" ? column.name.replace(/^(extreme\.)*(min|max)\./, "") : column?.name;
 const isDescending = (table) => table.sort?.startsWith("-") ?? false;
 const parametersOf = (table) => table.columns.filter(({ kind }) => kind === "param");
 
@@ -154,13 +156,26 @@ function curvesCard({ table, metric, ids, curves }, params) {
     table.metrics.map((name) => h("option", { value: name, key: name }, name)),
   );
   return card(
-    [choice, h("small.muted", which)],
+    [choice, rankLinks(table, metric), h("small.muted", which)],
     { id: "curves", aside: scaleControls(params) },
     lines.length
       ? curvesChart(metric, lines, params, "medium")
       : empty(`These rows have not reported ${metric}`, "Tick other rows in the table, or choose another metric."),
   );
 }
+
+/** Sorting by a metric's lowest or highest value adds these two columns to the table. */
+function rankLinks(table, metric) {
+  const column = table.columns.find(({ name }) => name === `metric.${metric}`);
+  const { name, better } = column ?? table.columns.find((one) => one.name === metric) ?? { name: metric };
+  const link = (text, sort) =>
+    sort === table.sort ? h("strong", text) : h("a", { href: hrefWith({ sort, metric }) }, text);
+  const [lowest, highest] = [link("lowest", `min.${metric}`), link("highest", `-max.${metric}`)];
+  const last = link("last", signed(name, better === "higher"));
+  return h("small.muted", { id: "rank" }, "Rank by its ", last, ", ", lowest, " or ", highest, " value.");
+}
+
+const signed = (name, toDescending) => (toDescending ? "-" : /^[-+]/.test(name) ? "+" : "") + name;
 
 function resultsTable(data, params) {
   const { table } = data;
@@ -217,7 +232,7 @@ function resultsTable(data, params) {
 function sortHeading(table, { name, better, classes }, text) {
   const isSorted = name === sortName(table);
   const toDescending = isSorted ? !isDescending(table) : better === "higher";
-  const sort = (toDescending ? "-" : /^[-+]/.test(name) ? "+" : "") + name;
+  const sort = signed(name, toDescending);
   const direction = isSorted && (isDescending(table) ? "descending" : "ascending");
   return h("th", { key: name, class: classes, "aria-sort": direction }, h("a", { href: hrefWith({ sort }) }, text));
 }

@@ -245,6 +245,11 @@ async def test_a_group_shows_its_best_row_its_curves_and_where_a_row_diverged(pa
     assert await page.unlabelled_controls() == []
     await page.width(360)
     await page.until(f"({TOO_WIDE}).length === 0")
+    await page.go("#/work?group=tune&metric=loss")
+    await page.until(f"{first} === 'tune-3'")
+    await page.click("#rank a[href*='sort=-max.loss']")
+    await page.shows("#best", "Highest max.loss\n2\ntune-1")
+    await page.shows("#results", "min.loss")
     await page.go("#/work?group=tune&sort=gone")
     await page.shows(".notice", 'no column to sort by "gone"')
     await page.go("#/item/tune-1")

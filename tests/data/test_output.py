@@ -129,8 +129,41 @@ def test_a_curve_over_many_attempts_is_bounded(open_store):
 def test_a_resumed_attempt_replaces_the_steps_that_it_repeats_series_by_series():
     first = [{"step": 1, "loss": 9}, {"step": 2, "loss": 8}, {"step": 3, "loss": 7}, {"note": "a"}]
     second = [{"step": 0, "elo": 1}, {"step": 3, "loss": 6}, {"note": "b"}]
-    joined = curve.join([[Point(0, 0, 0, json.dumps(point)) for point in one] for one in (first, second)])
-    assert joined == [*first[:2], first[3], *second]
+    assert joined(first, second) == [*first[:2], first[3], *second]
+
+
+def joined(*attempts):
+    return curve.join([[Point(0, 0, 0, json.dumps(point)) for point in one] for one in attempts])
+
+
+def test_a_resumed_run_replaces_each_metric_whichever_others_share_its_points():
+    first = [{"step": 1, "loss": 9}, {"step": 2, "loss": 8, "val": {"acc": 1}}, {"step": 3, "loss": 7, "note": "a"}]
+    resumed = {"step": 2, "loss": 6, "lr": 1}
+    assert joined(first, [resumed]) == [first[0], {"step": 2, "val": {"acc": 1}}, resumed]
+    checked = {"step": 2, "val": {"acc": 2}}
+    assert joined(first, [resumed, checked]) == [first[0], resumed, checked]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_curve_has_the_values_that_no_later_value_of_its_metric_precedes(seed):
+    rng, step, points = random.Random(seed), 0, []
+    for number in range(200):
+        step += rng.choice([1, 1, 1, 1, 2, 3, -7])
+        points.append({"step": step} | dict.fromkeys(rng.sample("abc", rng.randint(1, 3)), number))
+    for name in "abc":
+        own = [(one["step"], one[name]) for one in points if name in one]
+        expected = [one for at, one in enumerate(own) if all(later > one[0] for later, _ in own[at + 1 :])]
+        assert [(one["step"], one[name]) for one in joined(*([one] for one in points)) if name in one] == expected
+
+
+def test_within_an_attempt_only_a_step_that_goes_back_replaces_values():
+    def points(*places):
+        return [{"epoch": epoch, "step": step, "loss": number} for number, (epoch, step) in enumerate(places)]
+
+    restarted = points((0, 1), (0, 2), (1, 3), (0, 2), (1, 3))
+    assert joined(restarted) == [restarted[0], *restarted[3:]]
+    for kept in (points((0, 1), (0, 1), (0, 2)), points((0, 1), (0, 2), (1, 1), (1, 2))):
+        assert joined(kept) == kept
 
 
 def test_downsampling_keeps_the_step_at_which_a_run_diverged(tmp_path):

@@ -28,6 +28,8 @@ from ringraft.base import dotted
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import ID, NAME, Array, Boolean, Field, Integer, String
 from ringraft.base.timeslice import in_slices
+from ringraft.data.comparison.extremes import TABLE_POINTS_MAX, Extremes, Key, metric_of
+from ringraft.data.comparison.fields import Cell
 from ringraft.data.comparison.order import UnknownColumn, default_order, order_of, rank, unsigned
 from ringraft.data.comparison.rows import add_items
 from ringraft.data.comparison.table import FIXED, Builder, Table
@@ -74,6 +76,7 @@ class Comparisons:
         self._waiting = 0
         self._kept: _Kept | None = None
         self._expiry: asyncio.TimerHandle | None = None
+        self._extremes = Extremes()
 
     async def __call__(self, call: Call) -> Reply:
         if "group" in call.query and "ids" in call.query:
@@ -98,11 +101,12 @@ class Comparisons:
             if (kept := self._kept) is not None and kept.version == version and kept.output_cursor[0] == cursor[0]:
                 changes = await sync.on_disk(sync.store.changes, kept.output_cursor[1], CHANGES_MAX)
                 is_same = len(changes) < CHANGES_MAX and {one.work_id for one in changes}.isdisjoint(keys)
-                if is_same and (sort == kept.sort or not kept.table.is_cut):
+                has_columns = sort == kept.sort or (metric_of(sort) == metric_of(kept.sort) and not kept.table.is_cut)
+                if is_same and has_columns:
                     return kept.table, []
         except Problem:
             version = None
-        table, notes = await _table(call, keys)
+        table, notes = await _table(call, keys, self._extremes)
         if version is not None and not notes:
             self._kept = _Kept(table, version, cursor, sort)
             if self._expiry is not None:
@@ -149,7 +153,7 @@ def _rows_max(call: Call) -> int:
     return LOOP_ROWS_MAX if is_loop and call.query["group"] in call.node.replica.machine.tables.loops else ROWS_MAX
 
 
-async def _table(call: Call, keys: list[str]) -> tuple[Table, list[str]]:
+async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table, list[str]]:
     """The table, and a sentence for each way in which its rows are incomplete."""
     notes = []
     if len(keys) > (rows_max := _rows_max(call)):
@@ -161,16 +165,27 @@ async def _table(call: Call, keys: list[str]) -> tuple[Table, list[str]]:
             notes.append(f"{count:,} older items were folded into totals (archive.fold_after_s), and have no rows")
     if call.node.archive.is_lacking:
         notes.append(f"rows may be missing: {call.service.node_id} is still copying older items from other voters")
-    builder, sync = Builder(len(keys), unsigned(call.query.get("sort", ""))), call.request.app[OUTPUT_SYNC]
+    sort, sync = unsigned(call.query.get("sort", "")), call.request.app[OUTPUT_SYNC]
+    builder, metric = Builder(len(keys), sort), metric_of(sort)
+    if metric:
+        extremes.begin(metric)
     for start in range(0, len(keys), BATCH_ITEMS):
         batch = keys[start : start + BATCH_ITEMS]
         items = await _items(call, batch)
+        cells: dict[Key, dict[str, Cell]] = {}
         try:
             points = await sync.on_disk(sync.store.last_points, batch)
+            while metric and len(cells) < len(points):
+                cells |= await sync.on_disk(extremes.read, sync.store, list(points)[len(cells) :])
         except Problem as problem:
             points = {}
             notes.append(f"metrics are missing: {problem}")
-        await in_slices(add_items(builder, items, points), call.node.clock, SLICE_MS)
+        await in_slices(add_items(builder, items, points, cells), call.node.clock, SLICE_MS)
+    if metric and extremes.unread:
+        notes.append(
+            f"rows without {sort}: {extremes.unread:,}; a request reads at most {TABLE_POINTS_MAX:,} points, "
+            "so repeat it to read on"
+        )
     if not builder.table.work_ids:
         of_type = f" of the type {call.query['work_type']}" if "work_type" in call.query else ""
         where = f" in group {call.query['group']}" if "group" in call.query else " among these ids"
@@ -253,7 +268,8 @@ def routes() -> list[Route]:
         "diverged": Field(Boolean(), "true: only the rows that diverged; false: only the others."),
         "sort": Field(
             String(2 * dotted.NAME_CHARS_MAX, 1),
-            "A column for lowest first, or `-` and a column for highest first. Default: the best row first.",
+            "A column for lowest first, or `-` and a column for highest first. Default: the best row first. "
+            "`min.NAME` or `max.NAME` adds these two columns, with the lowest and the highest value of a metric.",
         ),
         "limit": Field(Integer(1, ROWS_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
         "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "`next_cursor` from the previous page."),

@@ -213,7 +213,7 @@ async def metrics(call: Call) -> Metrics:
     streams = [one.streams[rank] for one in found if rank in one.streams]
 
     def read() -> Metrics:
-        points = curve.join(sync.store.points(streams))
+        points = (curve.written if "attempt" in call.query else curve.join)(sync.store.points(streams))
         if "name" in call.query:
             points = curve.only(points, call.query["name"])
         x = next(filter(None, map(curve.x_field, points)), None)
@@ -245,9 +245,10 @@ def routes() -> list[Route]:
                      "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for new output.")},
               answers=[Answer(200, "The new output. `attempt` is 0 before the first attempt.", Output)]),
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
-              query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank,
-                     "name": Field(String(POINT_BYTES_MAX, 1), "Only this metric.")},
-              doc="`diverged` has an entry for each metric whose last value is NaN or infinite: the first such "
+              query={"attempt": Field(Integer(1), "This attempt's points as written. Default: one curve over all."),
+                     "rank": rank, "name": Field(String(POINT_BYTES_MAX, 1), "Only this metric.")},
+              doc="In the curve, a value whose step goes back replaces the same metric's values from that step on. "
+                  "`diverged` has an entry for each metric whose last value is NaN or infinite: the first such "
                   "`value` after the last finite one, and its step `at` in the field `x`.",
               answers=[Answer(200, "The points, their step field `x`, and their number before downsampling.",
                               Metrics)]),

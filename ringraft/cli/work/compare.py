@@ -36,7 +36,8 @@ TEXT_CHARS_MAX = 24
 SORT = click.option(
     "--sort",
     metavar="[-]FIELD",
-    help="Lowest first, or with - highest first. Default: the best first, judged by names.",
+    help="Lowest first, or with - highest first. min.NAME and max.NAME are a metric's lowest and highest value. "
+    "Default: the best first, judged by names.",
 )
 
 
@@ -65,6 +66,7 @@ async def compare(
     \b
     Examples:
       ringraft work compare --group sweep
+      ringraft work compare --group sweep --sort min.val_loss
       ringraft work compare --group sweep --sort -accuracy -o csv
     """
     if limit is None and _is_fitted():

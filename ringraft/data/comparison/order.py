@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ringraft.base.schema import nearest, shown
 from ringraft.data.comparison import objective
+from ringraft.data.comparison.extremes import PREFIXES
 from ringraft.data.comparison.fields import NOT_FINITE, Cell
 from ringraft.data.comparison.table import FIXED, STEP_ROWS, Column, Kind, Table
 from ringraft.data.curve import X_FIELDS
@@ -58,11 +59,12 @@ def order_of(table: Table, sort: str) -> Order:
     if name in known:
         return Order(known[name], sort.startswith("-"))
     names = [one.name for one in table.columns]
-    near = nearest(name, names)
+    near = nearest(name, [*names, *(prefix + one for one in table.curves for prefix in PREFIXES)])
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     raise UnknownColumn(
         f"there is no column {shown(name)}{f' (did you mean {near}?)' if near else ''}; "
         f"the columns are {', '.join((*FIXED, *names[:NAMES_SHOWN]))}{more}"
+        + ("; min.NAME and max.NAME are the lowest and the highest value of a metric" if table.curves else "")
     )
 
 

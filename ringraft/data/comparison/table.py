@@ -33,6 +33,8 @@ class Kind(StrEnum):
     PARAMETER = "param"
     RESULT = "result"
     METRIC = "metric"
+    EXTREME = "extreme"
+    """The lowest or the highest value of a metric."""
 
 
 @dataclass(slots=True, eq=False)
@@ -63,7 +65,7 @@ class Table:
     diverged: set[int] = field(default_factory=set)
     """The rows with a result or a last metric that is not finite."""
     columns: list[Column] = field(default_factory=list)
-    """Parameters, results, then metrics."""
+    """Parameters, extremes, results, then metrics."""
     curves: list[str] = field(default_factory=list)
     """The names of the metrics that can be plotted."""
     is_cut: bool = False
@@ -96,7 +98,7 @@ class Builder:
 
     def add(
         self, work_id: str, state: str, error: str | None, parameters: Mapping[str, Cell], results: Mapping[str, Cell],
-        metrics: Mapping[str, Cell], *, is_text: bool,
+        metrics: Mapping[str, Cell], extremes: Mapping[str, Cell], *, is_text: bool,
     ) -> None:  # fmt: skip
         """Add a row. With ``is_text``, its parameters were typed as text and may spell numbers."""
         table, row = self.table, len(self.table.work_ids)
@@ -112,7 +114,7 @@ class Builder:
             if (column := self._new_column(Kind.PARAMETER, name)) is not None:
                 column.cells[:row] = [value] * row
         varying = {name: value for name, value in parameters.items() if name not in self._constant}
-        for kind, cells in ((Kind.PARAMETER, varying), (Kind.RESULT, results), (Kind.METRIC, metrics)):
+        for kind, cells in zip(Kind, (varying, results, metrics, extremes), strict=True):
             columns = self._columns[kind]
             for name, value in cells.items():
                 if value is not None and (column := columns.get(name) or self._new_column(kind, name)) is not None:
@@ -133,8 +135,8 @@ class Builder:
     def finish(self) -> Iterator[None]:
         """Decide the columns of ``table``, in steps."""
         table = self.table
-        parameters, results, metrics = (self._columns[kind] for kind in Kind)
-        for column in (*parameters.values(), *results.values(), *metrics.values()):
+        parameters, results, metrics, extremes = (self._columns[kind] for kind in Kind)
+        for column in (*parameters.values(), *results.values(), *metrics.values(), *extremes.values()):
             del column.cells[len(table.work_ids) :]
         for column in parameters.values():
             yield from self._decode(column)
@@ -153,8 +155,8 @@ class Builder:
                 del metrics[name]
             yield
         in_order = sorted(parameters.values(), key=lambda one: self._positions.get(one.field, len(self._positions)))
-        table.columns = [*in_order, *results.values(), *metrics.values()]
-        _name([*results.values(), *in_order, *metrics.values()])
+        table.columns = [*in_order, *extremes.values(), *results.values(), *metrics.values()]
+        _name([*results.values(), *in_order, *metrics.values(), *extremes.values()])
 
     def _decode(self, column: Column) -> Iterator[None]:
         """Turn the text that users typed into numbers and booleans, unless the column holds labels such as ``1.10``."""

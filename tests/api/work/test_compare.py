@@ -9,6 +9,7 @@ import pytest
 
 from ringraft.api.work import compare
 from ringraft.api.work.output_sync import OUTPUT_SYNC
+from ringraft.data.comparison import extremes
 from ringraft.data.comparison import table as tables
 from ringraft.data.output import Point, Position, Update
 from ringraft.state.commands import Tick
@@ -121,6 +122,60 @@ async def test_an_item_without_a_result_is_compared_by_its_last_metrics(api):
         (2, "NaN", 0.95), (3, 3, 0.9), (None, None, None),
     ]  # fmt: skip
     assert column(found, "diverged") == [True, False, False]
+
+
+def losses(*values, start=1):
+    return [{"step": step, "val": {"lös": value}} for step, value in enumerate(values, start)]
+
+
+async def test_rows_are_ranked_by_the_lowest_or_the_highest_value_of_a_metric(api):
+    await sweep(api, *(({"n": number}, {}) for number in range(5)))
+    await report(api, "g0", *losses(1, 0.7, 0.6))
+    await report(api, "g1", *losses(2, 0.2, 0.9), {"step": 3, "train": {"lös": -1}})
+    await report(api, "g2", *losses(3, 0.4, "-Infinity", "NaN"))
+    await report(api, "g3", *losses(1.5, 0.1, 9))
+    await report(api, "g3", *losses(0.5, start=2), token=2)
+    last = await table(api, sort="val.lös")
+    assert column(last, "n") == [3, 0, 1, 2, 4] and "min.val.lös" not in names(last)
+    found = await table(api, sort="min.val.lös")
+    assert [(row["n"], row["min.val.lös"], row["max.val.lös"], row["val.lös"]) for row in found["items"]] == [
+        (1, 0.2, 2, 0.9), (2, 0.4, 3, "NaN"), (3, 0.5, 1.5, 0.5), (0, 0.6, 1, 0.6), (4, None, None, None),
+    ]  # fmt: skip
+    assert (found["sort"], found["metrics"], found["diverged"]) == ("min.val.lös", last["metrics"], 1)
+    assert column(await table(api, sort="-max.val.lös"), "n") == [2, 1, 3, 0, 4]
+    assert await table(api, sort="val.lös") == last
+    await report(api, "g0", *losses(0.05, start=4), token=2)
+    assert column(await table(api, sort="min.val.lös"), "n") == [0, 1, 2, 3, 4]
+    status, problem, _ = await api.get("/work/compare?group=g&sort=min.val.los")
+    assert status == 422 and "did you mean min.val.lös?" in problem["detail"]
+
+
+async def test_a_reported_name_is_not_taken_by_the_lowest_value_of_a_metric(api):
+    await sweep(api, ({}, {"min": {"q": 7}}))
+    await report(api, "g0", {"q": 1}, {"q": 2})
+    found = await table(api, sort="extreme.min.q")
+    assert (column(found, "min.q"), column(found, "extreme.min.q"), column(found, "max.q")) == ([7], [1], [2])
+
+
+async def test_a_request_reads_a_limited_number_of_points_and_the_next_reads_on(api, monkeypatch):
+    monkeypatch.setattr(extremes, "TABLE_POINTS_MAX", 4)
+    monkeypatch.setattr(extremes, "CALL_POINTS_MAX", 1)
+    await sweep(api, *(({"n": number}, {}) for number in range(3)))
+    for number in range(3):
+        await report(api, f"g{number}", {"loss": number}, {"loss": 9})
+    found = await table(api, sort="min.loss")
+    assert column(found, "min.loss") == [0, 1, None] and "rows without min.loss: 1" in found["notes"][0]
+    found = await table(api, sort="min.loss")
+    assert (column(found, "min.loss"), found["notes"]) == ([0, 1, 2], [])
+
+
+async def test_one_attempt_is_shown_as_written_and_the_curve_without_repeated_steps(api):
+    await sweep(api, ({}, {}))
+    points = [*losses(3, 2, 1), *losses(5, start=2)]
+    [attempt] = (await ok(api.get("/work/item/g0/attempts")))["items"]
+    await report(api, "g0", *points, token=attempt["token"])
+    assert (await ok(api.get("/work/item/g0/metrics")))["items"] == losses(3, 5)
+    assert (await ok(api.get("/work/item/g0/metrics?attempt=1")))["items"] == points
 
 
 async def test_retired_and_waiting_items_are_compared_together(api, monkeypatch):

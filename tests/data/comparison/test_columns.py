@@ -11,7 +11,7 @@ from ringraft.data.comparison.table import Builder
 def built(rows):
     builder = Builder(len(rows))
     for number, (parameters, results) in enumerate(rows):
-        builder.add(f"w{number}", "COMPLETED", None, parameters, results, {}, is_text=True)
+        builder.add(f"w{number}", "COMPLETED", None, parameters, results, {}, {}, is_text=True)
     list(builder.finish())
     return builder.table
 
