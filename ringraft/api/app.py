@@ -249,7 +249,8 @@ class _LimitsWatcher:
         timeout_s_max = self._service.node.settings.http.request_timeout_max_s
         while self._service.submission.limits != (limits := self._service.limits()):
             # Compiling the schemas takes about 50 ms of CPU, so it runs off the event loop.
-            submission = await asyncio.to_thread(Submission, limits, self._service.tables)
+            approved_dir = self._service.submission.approved_dir
+            submission = await asyncio.to_thread(Submission, limits, self._service.tables, approved_dir)
             table = await asyncio.to_thread(route_table, submission, timeout_s_max=timeout_s_max)
             for route in table:
                 self._pipeline.update(route)

@@ -482,6 +482,17 @@ async def test_the_nodes_own_limits_reject_nothing_before_the_log_has_limits() -
         await cluster.close()
 
 
+async def test_a_cluster_without_a_secret_still_asks_for_approval_after_its_limits_changed(tmp_path) -> None:
+    async with (
+        one_node(secret=None, **{"auth.approved_bundles_dir": str(tmp_path)}) as node,
+        ApiClient(node, None) as api,
+    ):
+        node.cluster.append(Command(Configure(replace(node.settings.limits(), claim_items_max=10))))
+        await until(lambda: node.service.submission.limits.claim_items_max == 10)
+        status, body, _ = await api.post("/work/add", {"work_type": "ringraft.run", "config": {"command": ["true"]}})
+        assert (status, body["code"]) == (403, "forbidden")
+
+
 async def test_changed_limits_apply_without_a_restart(node: FakeNode) -> None:
     async with ApiClient(node) as api:
         claim = {"node_id": "w1", "max_items": 20}
