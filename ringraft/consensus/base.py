@@ -91,6 +91,8 @@ class Status:
     """The tail of this node's write-ahead log was truncated at startup, so acknowledged entries may be missing."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Why the handshake fails, for each peer with which it does."""
+    is_formed: bool = True
+    """Whether this node has applied the entry that names the first voters. Until then it knows no command version."""
 
     @property
     def acting_leader_id(self) -> str | None:

@@ -105,6 +105,7 @@ class FakeLog:
             has_quorum=cluster.leader is not None,
             leader_contact_s=0.0 if leads else self.contact_s,
             voters=[VoterStatus(n, cluster.index, 0.1, cluster.is_connected) for n in others],
+            is_formed=not cluster.needs_forming or bool(cluster.nodes[self.node_id].replica.machine.tables.voters),
         )
 
     def first_index(self) -> int:
@@ -389,6 +390,8 @@ class FakeCluster:
         self.index = 0
         self.entries: list[Entry] = []
         self.is_connected = True
+        self.needs_forming = False
+        """Whether a node takes writes only once it has applied ``form``, as a real one does."""
         self.proposed: list[Command] = []
         self.lagging: set[str] = set()
         """Nodes that apply nothing until ``catch_up``."""

@@ -89,6 +89,8 @@ def _voter_check(status: Status) -> Check:
         return ("voter", False, "new: waiting for the other voters to start, or to be added to the cluster")
     if status.has_vote_floor:
         return ("voter", False, "the Raft log was truncated: waiting for a leader, or for all other voters")
+    if status.standing == "member" and not status.is_formed:
+        return ("voter", False, "starting: waiting for the log entry that names the first voters")
     return ("voter", status.standing == "member", status.standing)
 
 

@@ -133,6 +133,9 @@ class Middleware:
             await self._recheck(call, route, checker)
         call.wait_s = float(call.query.get("wait_s") or (isinstance(call.body, dict) and call.body.get("wait_s")) or 0)
         call.end_s += call.wait_s
+        needs_leader = route.writes and not (route.is_local or route.tag == "election" or call.query.get("local"))
+        if needs_leader and self._service.has_log:
+            await self._service.wait_formed(call.end_s)
         if is_audited(route) and not call.is_forwarded:
             await audit_request(call, route, call.request.path, call.body, self._service.node_id)
         reply = await self._answer(call, route)

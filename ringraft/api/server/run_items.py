@@ -10,6 +10,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
 from ringraft.state.encoding.versions import RUN_SINCE
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.run_items import NEW_WORKER_SINCE, run_requirements
 from ringraft.state.tables import Tables
 
@@ -44,10 +45,12 @@ def admit(
         )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
-    if tables is not None and tables.version < RUN_SINCE:
+    # Only an offline add gets here before the voters and their version are known. It is checked again when it is sent.
+    version = tables.version if tables is not None and tables.voters else COMMAND_VERSION
+    if version < RUN_SINCE:
         # Refused here and not only at the leader, since a leader of the previous release would accept it unmarked.
         raise Problem("upgrading", "`ringraft run` works once every voter is upgraded; see `ringraft node members`")
     new = [name for name in run_config.NEW_FIELDS if name in config]
-    if new and tables is not None and tables.version < NEW_WORKER_SINCE:
+    if new and version < NEW_WORKER_SINCE:
         raise Problem("upgrading", f"{new[0]} works once every voter is upgraded; see `ringraft node members`")
     return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=bool(new))

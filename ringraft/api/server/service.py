@@ -12,7 +12,7 @@ from typing import Any
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.fair_queue import FairQueue
 from ringraft.api.server.introspect import LOOKUPS_MAX, REQUEST_S, Introspector
-from ringraft.api.server.leader_wait import LeaderWait
+from ringraft.api.server.leader_wait import POLL_S, LeaderWait
 from ringraft.api.server.partition import reached_voters, voter_ids
 from ringraft.api.server.quota import Quotas
 from ringraft.api.server.rate_limit import RateLimiter
@@ -57,6 +57,7 @@ class Service:
         self.submission = Submission(self.limits(), self.tables, approved_dir)
         self.has_limits = asyncio.Event()
         """Set while the request schemas reflect the cluster-wide limits in the Raft log."""
+        self._is_formed = False
         self.leaders = LeaderWait(lambda: self.status().leader_id is not None)
         own = [settings.node.bind, settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
         self.host_rule = HostRule(
@@ -92,6 +93,21 @@ class Service:
                 await self.has_limits.wait()
         except TimeoutError:
             raise self.no_leader("starting") from None
+
+    async def wait_formed(self, end_s: float) -> None:
+        """Wait until this voter knows the cluster's command version. Raises Problem (503) at ``end_s``.
+
+        Until then its state has the oldest version, so it would refuse a newer feature or drop it from a request.
+        """
+        while not self._is_formed:
+            if (status := self.status()).is_formed:
+                self._is_formed = True
+            elif self.stopping.is_set():
+                raise Problem("shutting_down", f"{self.node_id} is shutting down")
+            elif (left_s := end_s - asyncio.get_running_loop().time()) <= 0:
+                raise self.no_leader("no_leader" if status.acting_leader_id is None else "starting")
+            else:
+                await asyncio.sleep(min(left_s, POLL_S))
 
     def registered(self, answer: Mapping[str, Any]) -> None:
         """Handle the response to this node's registration. A node without the secret gets its signature key from it."""

@@ -41,7 +41,7 @@ def key_of(call: Call) -> str:
 def dataset_of(call: Call) -> DatasetRecord:
     """The dataset that the path names. That of a variant without games is empty. Raises Problem."""
     tables, key = call.node.replica.machine.tables, key_of(call)
-    if tables.version < datasets.DATASETS_SINCE:
+    if tables.voters and tables.version < datasets.DATASETS_SINCE:
         raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
     variant, _, experiment = key.partition(SEPARATOR)
     if experiment and key not in tables.datasets:

@@ -154,7 +154,7 @@ class OfflineAdds:
         elif self._adds.is_too_old(add, self._retention_ms()):
             message = "no quorum accepted the add within half of queue.retention_s; add it again if you still need it"
             await self._end(add, LocalState.EXPIRED, "expired", message)
-        elif self._service.status().acting_leader_id is None:
+        elif (status := self._service.status()).acting_leader_id is None or not status.is_formed:
             await asyncio.sleep(POLL_S)
         else:
             await self._submit(add)

@@ -34,5 +34,7 @@ def add_items(
             metrics |= fields.numbers(msgspec.json.decode(text))
         error = item.error.partition("\n")[0][:ERROR_CHARS_MAX] if item.error else None
         parameters = {"work_type": spec.new.work_type, **parameters}
-        builder.add(spec.work_id, item.state.value, error, parameters, results, metrics, extremes.get(key, {}), is_text=is_run)
+        builder.add(
+            spec.work_id, item.state.value, error, parameters, results, metrics, extremes.get(key, {}), is_text=is_run
+        )
         yield
