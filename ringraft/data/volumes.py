@@ -11,10 +11,9 @@ from typing import Final
 import msgspec
 
 from ringraft.base.filenames import FileName
-from ringraft.data.objects.bucket import StoreFault
+from ringraft.data import whole_files
 from ringraft.data.objects.service import ObjectStore
-from ringraft.data.store import StoreError
-from ringraft.data.transfer import TransferFailed, Transfers
+from ringraft.data.transfer import Transfers
 from ringraft.state.commands import OpenVolume
 from ringraft.state.model import Sums
 from ringraft.state.records import GamesPageRecord, VolumeRecord
@@ -48,32 +47,23 @@ class VolumeFiles:
     """A voter's access to volumes. Its methods raise VolumeFault."""
 
     def __init__(self, transfers: Transfers, objects: ObjectStore | None) -> None:
-        self._transfers, self._files, self._objects = transfers, transfers.files, objects
+        self._transfers, self._objects = transfers, objects
 
     async def write(self, pages: Sequence[GamesPageRecord], *, needs_other: bool) -> bytes:
         """Store the pages as durably as a user's upload, and return the file's SHA-256."""
         content = await asyncio.to_thread(packed, pages)
         try:
-            stored = await self._files.on_disk(self._files.store.put, [content], len(content), "a volume")
-            await self._transfers.replicate(stored.sha256, NAME, needs_other=needs_other)
-        except (TransferFailed, StoreError, OSError) as fault:
+            return bytes.fromhex(await whole_files.write(self._transfers, content, NAME, needs_other=needs_other))
+        except whole_files.FAULTS as fault:
             raise VolumeFault(str(fault)) from None
-        return bytes.fromhex(stored.sha256)
 
     async def read(self, volume: VolumeRecord) -> list[GamesPageRecord]:
         try:
-            return await asyncio.to_thread(unpacked, volume, await self._content(volume.sha256.hex()))
-        except (VolumeFault, StoreFault, TransferFailed, StoreError, OSError) as fault:
+            content = await whole_files.read(self._transfers, self._objects, volume.sha256.hex())
+            return await asyncio.to_thread(unpacked, volume, content)
+        except (VolumeFault, *whole_files.FAULTS) as fault:
             which = f"the items of {volume.key} from position {volume.before[0]} to {volume.after[0]}"
             raise VolumeFault(f"{which} cannot be read: {fault}") from None
 
     async def opening(self, volume: VolumeRecord) -> OpenVolume:
         return OpenVolume(volume.key, volume.number, volume.sha256, _fields(await self.read(volume)))
-
-    async def _content(self, sha256: str) -> bytes:
-        if not await self._files.has(sha256):
-            if self._objects is not None and (file := await self._objects.locate(sha256)) is not None:
-                return await self._objects.read(file, 0, file.size_bytes)
-            await self._transfers.fetch(sha256)
-        with await self._files.open(sha256) as opened:
-            return await self._files.on_disk(opened.read)

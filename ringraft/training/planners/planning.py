@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import traceback
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
+
+import msgspec
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.training.planners import cmaes, gauntlet, loop, tournament
@@ -29,7 +30,15 @@ PLANNERS: Final[Mapping[str, Planner]] = {
 
 def run(task: Task) -> Outcome:
     """The executor of ``plan``: runs the named planner on the results of the item's dependencies."""
-    return _packed(task, outcome_of(task.work_id, _unpacked(task), task.dependencies(), task.best()))
+    config = task.config
+    if isinstance(name := config.get(OPTIMISER_FIELD), str):
+        with task.file(name).open("rb") as file:
+            config = with_optimiser(config, file.read(OPTIMISER_BYTES_MAX + 1))
+    outcome = outcome_of(task.work_id, config, task.dependencies(), task.best())
+    if (saved := optimiser_file(task.work_id, outcome)) is None:
+        return outcome
+    write_durably(path := task.output_dir / saved[0], saved[1])
+    return with_optimiser_file(outcome, artifact(path))
 
 
 def outcome_of(
@@ -52,30 +61,28 @@ def outcome_of(
     return Outcome(step.result, spawn=step.spawn, then=step.then)
 
 
-def _unpacked(task: Task) -> Mapping[str, Any]:
-    """Return the plan's config with the optimiser state loaded from its file. Raises ArgumentError, FileMissing."""
-    name = task.config.get(OPTIMISER_FIELD)
-    if not isinstance(name, str):
-        return task.config
-    path = task.file(name)
-    if path.stat().st_size > OPTIMISER_BYTES_MAX:
-        raise ArgumentError(f"/config/{OPTIMISER_FIELD}: file {name} has more than {OPTIMISER_BYTES_MAX} bytes")
+def with_optimiser(config: Mapping[str, Any], content: bytes) -> Mapping[str, Any]:
+    """Return a plan's config with the optimiser's state in place of the name of its file. Raises ArgumentError."""
+    field = f"/config/{OPTIMISER_FIELD}: file {config[OPTIMISER_FIELD]}"
+    if len(content) > OPTIMISER_BYTES_MAX:
+        raise ArgumentError(f"{field} has more than {OPTIMISER_BYTES_MAX} bytes")
     try:
-        return {**task.config, OPTIMISER_FIELD: json.loads(path.read_bytes())}
-    except ValueError as fault:
-        raise ArgumentError(
-            f"/config/{OPTIMISER_FIELD}: file {name} is not a saved optimiser state: {fault}"
-        ) from fault
+        return {**config, OPTIMISER_FIELD: msgspec.json.decode(content)}
+    except (msgspec.DecodeError, RecursionError) as fault:
+        raise ArgumentError(f"{field} is not a saved optimiser state: {fault}") from fault
 
 
-def _packed(task: Task, outcome: Outcome) -> Outcome:
-    """Store the optimiser state for the next step as an artifact, which is replicated before this item completes."""
-    then = outcome.then
-    if then is None or not isinstance(then["config"].get(OPTIMISER_FIELD), Mapping):
-        return outcome
-    path = task.output_dir / f"{task.work_id}.{OPTIMISER_FIELD}.json"
+def optimiser_file(work_id: str, outcome: Outcome) -> tuple[str, bytes] | None:
+    """The name and the content of the file with the optimiser's state for the next step, if that has one."""
+    state = None if outcome.then is None else outcome.then["config"].get(OPTIMISER_FIELD)
+    if not isinstance(state, Mapping):
+        return None
     # Sorted keys make the file reproducible, so a repeated step stores the same file.
-    write_durably(path, json.dumps(then["config"][OPTIMISER_FIELD], sort_keys=True).encode())
-    made = artifact(path)
-    named = {**then, "config": {**then["config"], OPTIMISER_FIELD: made["sha256"]}}
+    return f"{work_id}.{OPTIMISER_FIELD}.json", msgspec.json.encode(state, order="sorted")
+
+
+def with_optimiser_file(outcome: Outcome, made: Mapping[str, Any]) -> Outcome:
+    """Make that file the step's artifact, which is replicated before the item completes, and name it in the next."""
+    assert outcome.then is not None
+    named = {**outcome.then, "config": {**outcome.then["config"], OPTIMISER_FIELD: made["sha256"]}}
     return replace(outcome, artifacts=(made,), then=named)

@@ -210,7 +210,31 @@ async def test_a_step_that_no_planner_can_take_fails_as_the_worker_says(scene):
     assert (await ok(scene.stranger.post("/work/fail", failure)))["state"] == "FAILED"
 
 
-async def test_a_step_of_a_search_adds_only_its_own_generation(scene):
+async def test_the_leader_chooses_the_weights_of_a_search(scene):
+    name = (await ok(scene.admin.post("/cmaes/start", {"population": 4, "generations": 2})))["id"]
+    step = await scene.claim("plan")
+    honest = outcome_of(name, step["config"], {}, None)
+    for leader in ("n2", "n1"):
+        forged = [one | {"config": one["config"] | {"weights": [0.5] * 8}} for one in honest.spawn]
+        then = {**honest.then, "config": honest.then["config"] | {"optimiser": EVIL}}
+        await ok(scene.complete(step, spawn=forged, then=then))
+        for place, asked in enumerate(honest.spawn):
+            item = await scene.claim("cmaes")
+            assert (item["work_id"], item["config"]["weights"]) == (asked["work_id"], asked["config"]["weights"])
+            await ok(scene.complete(item, result={"fitness": place / 10}))
+        done = {one["work_id"]: await scene.item(one["work_id"]) for one in honest.spawn}
+        [saved] = (await scene.item(step["work_id"]))["artifacts"]
+        scene.cluster.lead(leader)
+        step = await scene.claim("plan")
+        assert step["config"]["optimiser"] == saved["sha256"] != EVIL
+        honest = outcome_of(step["work_id"], honest.then["config"], done, None)
+    await ok(scene.complete(step, result={"state": "done", "best": {"score": 9, "weights": [0.5] * 8}}))
+    report = await ok(scene.admin.get(f"/cmaes/status?id={name}"))
+    assert (report["state"], report["best"]) == ("done", honest.result["best"])
+
+
+async def test_without_the_library_on_the_leader_a_step_of_a_search_adds_only_its_own_generation(scene, monkeypatch):
+    monkeypatch.setattr("ringraft.api.server.review.steps.missing_extra", lambda *_: "the extra")
     name = (await ok(scene.admin.post("/cmaes/start", {"population": 4})))["id"]
     step = await scene.claim("plan")
     own = outcome_of(name, step["config"], {}, None)

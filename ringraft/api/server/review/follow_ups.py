@@ -5,7 +5,8 @@ models, ratings or promotions. A stranger adds one only if the user's item has a
 
 - A user's item of an own type, or of an own planner, that names a game may add that game's stages and matches.
 - A training may have its own model evaluated. A gauntlet that promotes it is the cluster's, whatever the trainer sent.
-- A tournament without seats adds its plan, and a step of a CMA-ES search adds its next generation.
+- A tournament without seats adds its plan, and a step of a CMA-ES search adds its next generation if the leader
+  cannot compute it.
 """
 
 from __future__ import annotations
@@ -150,7 +151,7 @@ def _is_start(new: NewItem, config: Mapping[str, Any]) -> bool:
 
 
 def _continues_search(step: Item, new: NewItem) -> bool:
-    """Voters may lack the optimiser's library. So a worker chooses a search's weights, and nothing else."""
+    """For a leader that lacks the optimiser's library. A worker then chooses a search's weights, and nothing else."""
     asked, config = unpacked_map(step.spec.new.config), unpacked_map(new.config)
     name = str(asked.get("search", step.spec.work_id))
     if new.group != name or not (new.work_id or "").startswith(f"{name}.") or new.target_node or new.gang_size:

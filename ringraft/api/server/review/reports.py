@@ -13,7 +13,7 @@ from aiohttp import web
 from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.quota import FOLLOW_UPS
 from ringraft.api.server.review import counts, follow_ups
-from ringraft.api.server.review.steps import Steps
+from ringraft.api.server.review.steps import Steps, is_computed_here
 from ringraft.api.server.service import Service
 from ringraft.api.server.trust import HOW_TO_TRUST, is_stranger
 from ringraft.auth.principals import Principal, Role
@@ -28,7 +28,6 @@ from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.item import check_token
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
-from ringraft.state.training.completion import is_voters_step
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 
 log = logging.getLogger(__name__)
@@ -86,7 +85,7 @@ class Review:
     def _needs_newest_state(self, op: Complete | Fail) -> bool:
         """A new leader may not have applied the grant yet, or the last promotion."""
         item = self._tables.item(op.work_id)
-        return item is None or item.grant is None or item.grant.token != op.token or is_voters_step(item.spec.new)
+        return item is None or item.grant is None or item.grant.token != op.token or is_computed_here(item.spec.new)
 
     async def _propose(self, command: Command, reviewed: list[Complete | Fail | Rejected], left_s: float) -> Outcome:
         node, op = self._service.node, command.op
@@ -120,7 +119,7 @@ class Review:
         if item.end is not None:
             # A repeat gets its first answer, and costs no quota.
             return Complete(op.work_id, op.token, holder=op.holder) if isinstance(op, Complete) else op
-        if stranger and is_voters_step(item.spec.new):
+        if stranger and is_computed_here(item.spec.new):
             return await self._step(principal, op)
         if isinstance(op, Fail):
             return op

@@ -1,4 +1,4 @@
-"""Computes the next step of a loop, a gauntlet or a tournament on the leader, with the code that a worker runs."""
+"""Computes the next step of one of ringraft's own plans on the leader, with the code that a worker runs."""
 
 from __future__ import annotations
 
@@ -17,13 +17,28 @@ from ringraft.api.server.service import Service, generate_key
 from ringraft.api.server.verbs import Body
 from ringraft.auth.principals import ADMIN
 from ringraft.auth.problems import Problem
-from ringraft.base.endings import completion
+from ringraft.base.endings import Outcome, completion
+from ringraft.base.extras import missing_extra
+from ringraft.base.filenames import FileName
 from ringraft.base.payload import NotStorable
 from ringraft.base.timeslice import yield_to_others
 from ringraft.client import ApiError
-from ringraft.training.planners.planning import outcome_of
+from ringraft.data import whole_files
+from ringraft.data.store import SHA256
+from ringraft.state.model import NewItem
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.training.completion import is_voters_step
+from ringraft.state.training.decide.promotion import PLAN_TYPE
+from ringraft.training.planners import planning
+from ringraft.training.planners.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD
 from ringraft.training.stages import resolve
 from ringraft.worker.task import ArgumentError
+
+
+def is_computed_here(new: NewItem) -> bool:
+    """Whether the item is a step that this voter can compute. A CMA-ES search needs an optional library."""
+    is_search = new.work_type == PLAN_TYPE and unpacked_map(new.config).get("planner") == "cmaes"
+    return missing_extra("selfplay", "cmaes") is None if is_search else is_voters_step(new)
 
 
 class Steps:
@@ -34,18 +49,33 @@ class Steps:
         self._reads = [(route.path.split("/"), route) for route in routes if route.method == "GET"]
 
     async def of(self, item: Mapping[str, Any]) -> Body:
-        """The ``result``, ``spawn`` and ``then`` of a plan's item. Raises Problem if its planner cannot go on."""
+        """The fields that complete a plan's item. Raises Problem if its planner cannot go on."""
         try:
             resolved = await resolve.plan(self, item)
-            return await asyncio.to_thread(self._planned, item["work_id"], resolved.config, resolved.surroundings)
+            outcome = await self._planned(item["work_id"], resolved.config, resolved.surroundings)
+            return await asyncio.to_thread(self._body, outcome)
+        except whole_files.FAULTS as fault:
+            why = f"the leader cannot read or store the optimiser's state of {item['work_id']}: {fault}"
+            raise Problem("unreachable", why) from None
         except (ArgumentError, NotStorable) as fault:
             raise Problem("invalid_field", f"the leader cannot compute the step {item['work_id']}: {fault}") from None
         except ApiError as error:
             raise Problem(error.code, error.detail) from None
 
-    def _planned(self, work_id: str, config: Mapping[str, Any], known: Any) -> Body:
-        fields = completion(outcome_of(work_id, config, known["dependencies"], known["best"]))
-        body: Body = strictjson.ordered(fields, depth_max=self._service.node.settings.http.json_depth_max)
+    async def _planned(self, work_id: str, config: Mapping[str, Any], known: Any) -> Outcome:
+        node = self._service.node
+        if isinstance(name := config.get(OPTIMISER_FIELD), str) and SHA256.fullmatch(name):
+            content = await whole_files.read(node.transfers, node.objects, name, OPTIMISER_BYTES_MAX + 1)
+            config = await asyncio.to_thread(planning.with_optimiser, config, content)
+        outcome = await asyncio.to_thread(planning.outcome_of, work_id, config, known["dependencies"], known["best"])
+        if (saved := await asyncio.to_thread(planning.optimiser_file, work_id, outcome)) is None:
+            return outcome
+        (name, content), has_others = saved, len(node.replica.machine.tables.voters) > 1
+        sha256 = await whole_files.write(node.transfers, content, FileName(name), needs_other=has_others)
+        return planning.with_optimiser_file(outcome, {"name": name, "bytes": len(content), "sha256": sha256})
+
+    def _body(self, outcome: Outcome) -> Body:
+        body: Body = strictjson.ordered(completion(outcome), depth_max=self._service.node.settings.http.json_depth_max)
         return body
 
     async def get(self, path: str, **options: Any) -> Any:
