@@ -167,7 +167,7 @@ class LoopRecord(Stored):
     trained: int = 0
     """The generation of the newest model."""
     trained_games: int = 0
-    """``UsageRecord.games`` when that model was trained."""
+    """``UsageRecord.games`` at the end of the window that this model was trained on."""
     gates: int = 0
     """The number of models that are being judged."""
     failures: int = 0

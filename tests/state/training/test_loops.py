@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import pairwise
 
 import msgpack
 import pytest
@@ -108,6 +109,18 @@ def test_trainings_wait_while_too_many_models_are_judged(gates_max):
         [item] = queue.claim()
         assert item["work_type"] == "selfplay"
         finish(queue, item, {"sha256": sha(queue), "games": 2})
+
+
+def test_games_that_end_during_a_training_count_for_the_next_generation():
+    queue, totals = started(), [0]
+    for _ in range(3):
+        training = next_training(queue)
+        totals.append(training["game_dataset"]["window"]["total_games"])
+        finish(queue, queue.claim("n2")[0], {"sha256": sha(queue), "games": 1})
+        finish(queue, training, {"model": sha(queue)})
+        finish(queue, queue.claim()[0], {"state": "done"})
+    history = msgpack.unpackb(queue.machine.tables.loops[LOOP].report)["history"]
+    assert [one["games"] for one in history] == [after - before for before, after in pairwise(totals)]
 
 
 def test_too_little_data_is_no_failure():

@@ -22,9 +22,10 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, key_of
+from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, key_of
 from ringraft.state.training.decide import campaign
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
+from ringraft.state.training.pages import Totals
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, LoopRecord, TrainingTables, UsageRecord
 from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY, games_played, trained_model, wants_more_games
 
@@ -372,20 +373,28 @@ class _Loop:
         number = max(record.trained + 1, generations.newest(self._tables, record.key))
         if model is not None and end.then == loops.gate_id(record, number):
             losses = [_number(result, "policy_loss"), _number(result, "value_loss")]
+            seen = max(record.trained_games, self._usage.games - self._games_after_window(item))
             entry = {
                 "generation": number - 1,
                 "number": number,
                 "model": model.hex(),
-                "games": self._usage.games - record.trained_games,
+                "games": seen - record.trained_games,
                 "positions": _number(result, "positions"),
                 "losses": None if losses == [None, None] else losses,
                 **dict.fromkeys(("against", "score", "elo", "errors", "promoted")),
             }
             self._report(history=[*self._history(), entry][-HISTORY_MAX:])
-            self.record = replace(self.record, trained=number, trained_games=self._usage.games, gates=record.gates + 1)
+            self.record = replace(self.record, trained=number, trained_games=seen, gates=record.gates + 1)
         elif not wants_more_games(result):
             self.record = replace(record, avoided=item.grant.node_id.lower() if item.grant else "")
             self._count_failure("the training failed", item, item.error or NO_MODEL)
+
+    def _games_after_window(self, training: Item) -> int:
+        """The games that arrived too late for this training. They count for the next generation."""
+        span, dataset = training.spec.new.span, games_of(self._tables, self.record.key)
+        if self._tables.version < generations.GENERATIONS_SINCE or span is None or span[0] != dataset.born:
+            return 0
+        return Totals(*dataset.totals).games - Totals(*span[2]).games
 
     def _gate_ended(self, item: Item, result: dict[str, Any]) -> None:
         number, history = loops.generation_of(item.spec.id), self._history()
