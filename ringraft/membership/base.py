@@ -21,6 +21,8 @@ class MemberState(StrEnum):
 
 HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
+UNENFORCED_KEY = "unenforced_limits"
+"""The key there that names the limits of items which the worker was given and cannot enforce."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from ringraft.data.output_store import OUTPUT_FILE
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
-from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState, health_faults
+from ringraft.membership.base import HEALTH_FAULT_KEY, UNENFORCED_KEY, MemberState, health_faults
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.node.load import Load
@@ -60,6 +60,8 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
     report = {**load.resources(), "gpus": load.gpu_use}
     if settings.node.cost_per_hour is not None:
         report["cost_per_hour"] = settings.node.cost_per_hour
+    if worker is not None and worker.unenforced_limits is not None:
+        report[UNENFORCED_KEY] = worker.unenforced_limits[:FAULT_CHARS_MAX]
     if exposure.is_exposed(settings):
         report[exposure.REPORT_KEY] = True
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})

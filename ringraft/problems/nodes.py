@@ -8,7 +8,7 @@ from typing import Final
 
 from ringraft.base.clock import STEP_LASTS_S
 from ringraft.base.topics import page_of
-from ringraft.membership.base import MemberState, health_faults
+from ringraft.membership.base import UNENFORCED_KEY, MemberState, health_faults
 from ringraft.membership.machines import Machine
 from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.responses.cluster import QuotaRefusal
@@ -20,6 +20,7 @@ from ringraft.state.tables import Tables
 
 UNHEALTHY_S: Final = 60.0
 """A worker gets this long to become healthy again, for example by making room in its cache."""
+REASON_CHARS_MAX: Final = 200
 VOTER_CHECKS: Final = {"archive": ERROR, "links": ERROR, "loops": ERROR, "disk": WARNING, "gpus": WARNING}
 """The checks of a voter's ``/health`` that no other kind of problem covers."""
 
@@ -87,6 +88,16 @@ def unhealthy_workers(machines: Sequence[Machine]) -> Iterator[Problem]:
         notice = Notice("out_of_service", f"Worker {node_id} is unhealthy", after_s=UNHEALTHY_S)
         cause, page = f"{node_id} takes no work: {fault}", page_of("machines", node=node_id)
         yield Problem("worker_unhealthy", node_id, ERROR, cause, HEALTH_FIXES["machine"], page, notice=notice)
+
+
+def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:
+    """One for all such workers, because a pool gives its machines the same settings."""
+    if found := [one.member for one in machines if one.is_up and one.member.resources.get(UNENFORCED_KEY)]:
+        first, others = found[0], [one.node_id for one in found[1:]]
+        cause = f"{first.node_id} cannot enforce {str(first.resources[UNENFORCED_KEY])[:REASON_CHARS_MAX]}"
+        cause += f"; nor can {listed(others)} enforce theirs" if others else ""
+        fix = "run the worker under systemd with Delegate=yes (ringraft fleet unit --worker), or remove the settings"
+        yield Problem("limits_not_enforced", "", WARNING, cause, fix, page_of("machines", node=first.node_id))
 
 
 def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:

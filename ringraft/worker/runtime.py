@@ -42,7 +42,7 @@ from ringraft.worker.machine import resources
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health, HealthConfig
 from ringraft.worker.machine.user import NoSuchUser, User
-from ringraft.worker.process.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
+from ringraft.worker.process.cgroups import GroupConfig, Groups, NoGroups, set_up_groups, unenforced_limits
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.process.warm import WarmPool
@@ -145,6 +145,7 @@ class Worker:
             self._groups = set_up_groups(config)
         except (NoSuchUser, NoGroups) as error:
             raise ExecutorError(str(error)) from None
+        self.unenforced_limits = unenforced_limits(config, self._groups)
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
         self._launcher = Launcher()
         self._reports = Reports(Spool(data_dir / "spool" / "results"), client, clock, self._disk)
@@ -241,6 +242,7 @@ class Worker:
             passed_variables=self._config.pass_environment,
             spare_home=self._data_dir / "home",
             launcher=self._launcher,
+            unenforced_limits=self.unenforced_limits,
         )
 
     async def start(self) -> None:

@@ -11,13 +11,20 @@ import sys
 import threading
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from ringraft.base.clock import ManualClock
 from ringraft.client import Unreachable
+from ringraft.config import load_settings
+from ringraft.membership.base import Member, MemberState
+from ringraft.membership.machines import Machine
+from ringraft.node.status import machine_report
+from ringraft.problems import nodes
 from ringraft.telemetry import trace
+from ringraft.worker.process.cgroups import NoGroups, unenforced_limits
 from ringraft.worker.reporting.spool import Report, Spool, Spooled
 from tests.recorder import Recorder
 from tests.waiting import until
@@ -38,6 +45,22 @@ async def test_item_is_run_and_its_result_is_reported_once(make: Start, cluster:
     assert log is not None and log.read_text() == "working on a1\n"
     assert list((tmp_path / "data" / "runs").iterdir()) == []
     assert worker.log_path("unknown") is None
+
+
+async def test_a_limit_that_cannot_be_enforced_is_in_the_items_output_and_among_the_problems(
+    make: Start, cluster: FakeCluster
+) -> None:
+    settings = load_settings({"node.node_id": "w1", "node.roles": "worker", "cluster.join": "127.0.0.1:1"}, env={})
+    assert unenforced_limits(settings.worker, NoGroups("no controller")) is None, "nobody has asked for the defaults"
+    worker = make(Config(WORKLOADS, item_memory_gb=2, item_processes_max=64))
+    await worker.start()
+    cluster.add("a1", "answer", {"n": 21})
+    await until(lambda: cluster.state("a1") == "COMPLETED")
+    said = "cannot enforce worker.item_memory_gb=2 and worker.item_processes_max=64, because worker.groups is never"
+    assert worker.log_path("a1").read_text() == f"ringraft: warning: this worker {said}\nworking on a1\n"
+    report = machine_report(SimpleNamespace(resources=dict, gpu_use=[]), worker, settings)
+    [problem] = nodes.unenforced_limits([Machine(Member("w1", MemberState.ALIVE, 1, (), (), 0.1, report), None, 0)])
+    assert problem.cause == f"w1 {said}"
 
 
 async def test_each_attempt_has_a_span_with_its_outcome_in_the_items_trace(

@@ -53,6 +53,7 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     faults = (*nodes.unhealthy_workers(found), *nodes.workers_out_of_service(tables, found))
     yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)
     yield from nodes.workers_down(tables, found)
+    yield from nodes.unenforced_limits(found)
     yield from nodes.drained_nodes(tables, found)
     yield from nodes.distrusted_nodes(tables, found)
 

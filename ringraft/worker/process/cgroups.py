@@ -28,6 +28,8 @@ WORKER: Final = "worker"
 ITEM: Final = "item-"
 MEMORY_SHARE: Final = 0.9
 """The default share of the memory that one item may use. The rest lets the worker renew leases."""
+PROCESSES_DEFAULT: Final = 2048
+"""The default of ``worker.item_processes_max``. Any other value is a limit that somebody has asked for."""
 PERIOD_US: Final = 100_000
 END_S: Final = 5.0
 POLL_S: Final = 0.005
@@ -156,6 +158,17 @@ def set_up_groups(config: GroupConfig) -> Groups | NoGroups:
             ) from None
         logger.info("items run without their own control groups: %s action=no_groups", error)
         return NoGroups(str(error))
+
+
+def unenforced_limits(config: GroupConfig, groups: Groups | NoGroups) -> str | None:
+    """Name the limits that were set and do not apply, and the reason.
+
+    The defaults are left out, because few containers and no worker that is started from a shell can enforce them.
+    """
+    processes = None if config.item_processes_max == PROCESSES_DEFAULT else config.item_processes_max
+    limits = {"item_memory_gb": config.item_memory_gb, "item_processes_max": processes, "item_cpus": config.item_cpus}
+    asked = [f"worker.{name}={value:.10g}" for name, value in limits.items() if value is not None]
+    return f"{' and '.join(asked)}, because {groups}" if asked and isinstance(groups, NoGroups) else None
 
 
 def take(found: Mapping[str, Path]) -> dict[str, Path]:

@@ -53,6 +53,8 @@ class RunContext:
     """The item's checkpoint directory, which exists. None means one inside ``run``."""
     checks_inputs: bool = False
     """Whether to watch if the commands of a plan open their inputs."""
+    unenforced_limits: str | None = None
+    """The limits that were set for items and need ``groups``, with the reason why there are none."""
 
     @property
     def checkpoint_dir(self) -> Path:

@@ -9,7 +9,7 @@ import pytest
 from ringraft.api.cluster import problems as route
 from ringraft.cli.cluster.problems import problems_of
 from ringraft.client import ApiError, Client
-from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberState
+from ringraft.membership.base import HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
 from ringraft.problems import work
 from ringraft.problems.problem import ERROR, WARNING, Problem
 from ringraft.state import commands as ops
@@ -52,6 +52,18 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
     assert (await client.get("/sync/status"))["problems"] == [], "that route keeps to its own kinds"
     async with ApiClient(cluster.nodes["n2"]) as api:
         assert (await api.get("/problems?consistency=stale"))[0] == 409
+
+
+async def test_limits_that_workers_cannot_enforce_are_one_problem_while_they_are_up(cluster, client, monkeypatch):
+    membership = cluster.nodes["n1"].membership
+    one = Member("w7", MemberState.ALIVE, 1, (), ("worker",), 0.1, {UNENFORCED_KEY: "worker.item_cpus=2, because so"})
+    members = membership.members() | {"w7": one, "w8": replace(one, node_id="w8")}
+    monkeypatch.setattr(membership, "members", lambda: members)
+    cause = "w7 cannot enforce worker.item_cpus=2, because so; nor can w8 enforce theirs"
+    assert await listed(client, "kind", "severity", "cause") == [("limits_not_enforced", "warning", cause)]
+    members |= {"w7": replace(one, resources={}), "w8": replace(members["w8"], state=MemberState.LEFT)}
+    cluster.clock.advance_ms(60_000)
+    assert await listed(client, "kind") == []
 
 
 async def test_a_dead_worker_that_the_log_has_dropped_is_no_problem(cluster, client, monkeypatch):
