@@ -479,6 +479,7 @@ class FakeCluster:
             )
             await node.real_archive.open()
             node.archive.read, node.archive.snapshot = node.real_archive.read, node.real_archive.snapshot
+            node.archive.plans = node.real_archive.plans
             node.usage = Usage(
                 node.real_archive,
                 lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),

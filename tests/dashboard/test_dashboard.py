@@ -398,7 +398,6 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
 
 async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_path):
     async with one_node(secret=None) as node, ApiClient(node, None) as ask:
-        node.archive.plans = node.real_archive.plans
         for number, model in enumerate(MODELS[:4]):
             config = {"board_type": "hex5", "model": MODELS[number - 1] if number else None}
             played = {"work_type": "selfplay", "config": config | {"num_games": 10}}

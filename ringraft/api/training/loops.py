@@ -56,9 +56,6 @@ CHANGE = Object(
     refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(CHANGEABLE))
-IDS_SHOWN = 5
-PREFIX_DIGITS_MIN = 3
-"""A shorter start of an id is likely a slip, and could cancel the wrong loop."""
 WINDOWS = ("window", "window_games")
 
 
@@ -222,10 +219,10 @@ def _id_of(tables: Tables, given: str) -> str:
     records = sorted(tables.loops.values(), key=lambda one: (one.created_wall_ms, one.loop_id))
     named = [one for one in records if one.experiment.lower() == given]
     found = [one for one in named if not one.has_ended] or list({one.key: one for one in named}.values())
-    if not named and len(digits := given.removeprefix(LOOP_PREFIX)) >= PREFIX_DIGITS_MIN:
+    if not named and len(digits := given.removeprefix(LOOP_PREFIX)) >= plans.PREFIX_DIGITS_MIN:
         found = [one for one in records if one.loop_id.startswith(LOOP_PREFIX + digits)]
     if len(found) > 1:
-        ids = ", ".join(f"{one.loop_id} ({one.class_key})" for one in found[-IDS_SHOWN:])
+        ids = ", ".join(f"{one.loop_id} ({one.class_key})" for one in found[-plans.IDS_SHOWN :])
         raise Problem("not_found", f"{given} stands for {len(found)} loops; give a whole id: {ids}")
     return found[0].loop_id if found else given
 

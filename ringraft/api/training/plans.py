@@ -57,6 +57,9 @@ from ringraft.training.planners.steps import FinishedItem, Reporter
 from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
+PREFIX_DIGITS_MIN = 3
+"""A shorter start of an id is likely a slip, and could cancel the wrong run."""
+IDS_SHOWN = 5
 """Hex digits in a run's id (48 bits), which is derived from the caller and the idempotency key."""
 ENDED = ("done", "failed", "cancelled")
 """The final states of a plan."""
@@ -175,8 +178,26 @@ class Plans:
         name: str = call.query["id"]
         item = await find_item(call, name)
         if item is None or not self._is_own(item):
-            raise Problem("not_found", f"there is no {self._kind.name} {name}")
+            item = await self._by_start_of_id(call, name)
+            name = item["work_id"]
         return cast(Plan, await self._report(call, name, item))
+
+    async def _by_start_of_id(self, call: Call, given: str) -> Step:
+        """The first step of the one recent run whose id begins so, with or without its first word. Raises Problem."""
+        found: dict[str, Step] = {}
+        word, _, digits = given.lower().rpartition("-")
+        if PREFIX_DIGITS_MIN <= len(digits) < ID_DIGITS:
+            start, unstarted = f"{word or self._kind.name}-{digits}", self._unstarted(call)
+            await call.node.replica.wait_archived()
+            started, _ = await call.node.archive.plans(self._kind.name, cursor=None, limit=LIST_MAX)
+            own = filter(self._is_own, (*started, *unstarted))
+            found = {one["work_id"]: one for one in own if one["work_id"].startswith(start)}
+        if len(found) > 1:
+            ids = ", ".join(sorted(found)[:IDS_SHOWN])
+            raise Problem("not_found", f"{given} stands for {len(found)} runs; give a whole id: {ids}")
+        if not found:
+            raise Problem("not_found", f"there is no {self._kind.name} {given}")
+        return found.popitem()[1]
 
     async def list_plans(self, call: Call) -> Page[PlanRow]:
         """Return a page of runs of this kind, newest first. Within the page, unfinished runs come first."""
@@ -311,5 +332,5 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = ()) -> list[
         Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
               answers=[Answer(200, "The run's latest progress report, updated with the items finished since.", status)],
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-              query={"id": Field(ID, "The id that the start request returned.", required=True)}),
+              query={"id": Field(ID, "The id that the start request returned, or the start of it.", required=True)}),
     ]  # fmt: skip

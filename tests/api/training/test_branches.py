@@ -4,7 +4,9 @@ import pytest
 
 from ringraft.api.server.openapi import document
 from ringraft.api.training import loops
-from tests.api.fake_node import ApiClient
+from ringraft.client import Client
+from ringraft.client.plans import CmaesRuns, Gauntlets, Loops, Tournaments
+from tests.api.fake_node import SECRET, ApiClient
 from tests.api.finishing import finish, ok
 from tests.wording import Naming
 
@@ -106,6 +108,27 @@ async def test_a_fork_starts_once_and_counts_on_from_its_generation(api, endless
     dataset = await ok(api.get("/datasets/hex5:b"))
     assert (dataset["games"], dataset["model"]) == (4, MODELS["a", 1])
     assert (await api.post("/loop/start", body))[0] == 409
+
+
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        ("loop", {**HEX, "name": "b"}),
+        ("gauntlet", {**HEX, "candidate": "best", "opponents": ["random"]}),
+        ("tournament", {**HEX, "agents": ["best", "random"]}),
+        ("cmaes", {}),
+    ],
+)
+async def test_the_start_of_an_id_stands_for_a_plan_of_any_kind(api, kind, body):
+    name = (await ok(api.post(f"/{kind}/start", body)))["id"]
+    digits = name.partition("-")[2]
+    for given in (digits[:3], name[:-1]):
+        assert (await ok(api.get(f"/{kind}/status?id={given}")))["id"] == name
+    assert (await api.get(f"/{kind}/status?id={digits[:2]}"))[0] == 404
+    async with Client([api.node.url], token=SECRET) as client:
+        [subject] = [one(client) for one in (Loops, Gauntlets, Tournaments, CmaesRuns) if one.kind == kind]
+        done = await subject.cancel(digits[:5])
+    assert (done["id"], done["status"]) == (name, "cancelled")
 
 
 async def test_a_loop_trains_on_other_games_until_it_takes_over(api):

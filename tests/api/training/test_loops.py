@@ -87,7 +87,6 @@ async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
 
 
 async def test_a_failed_loop_is_listed_however_many_newer_loops_there_are(api, cluster):
-    cluster.nodes["n2"].archive.plans = cluster.nodes["n2"].real_archive.plans
     failed = await start(api, **ENDLESS)
     for _ in range(20):
         item = (await api.post("/work/claim", {"node_id": "w1"}))[1]["work"]
