@@ -176,7 +176,7 @@ class Plans:
     async def status(self, call: Call) -> Plan:
         """Return a run's progress: the report of its newest finished step, updated with items finished since."""
         name: str = call.query["id"]
-        item = await find_item(call, name)
+        item: Step | None = await find_item(call, name)
         if item is None or not self._is_own(item):
             item = await self._by_start_of_id(call, name)
             name = item["work_id"]
