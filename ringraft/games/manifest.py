@@ -1,4 +1,4 @@
-"""Parses and validates game.yaml: a game's name, its players, and the commands of its stages. See docs/games.md."""
+"""Parses and validates game.yaml: a game's name, players and stages. See docs/reference/game-yaml.md."""
 
 from __future__ import annotations
 

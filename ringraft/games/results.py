@@ -1,4 +1,4 @@
-"""Reads the result and files of a stage's command, and checks them against the contract in docs/games.md."""
+"""Reads the result and files of a stage's command, and checks them against docs/reference/game-yaml.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of docs/your-game.md on ``ringraft dev``, with the game that ``game init`` writes."""
+"""The game that ``game init`` writes on ``ringraft dev``: with killed nodes, from a backup, and for another user."""
 
 import json
 import signal

@@ -87,7 +87,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 @pytest.mark.long
 def test_the_documented_manual_setup_works(shell: Shell) -> None:
     person, _, make, start, join, look, renew = (commands(block) for block in code("docs/operations/secure.md", "bash"))
-    trust = listed("docs/reference/security.md")
+    trust = listed("docs/how-to/trusted-trainings.md")
     for line in make:
         shell.run(line)
     for name, address in (("n1", "10.0.0.1"), ("n2", "10.0.0.2"), ("n3", "10.0.0.3")):

@@ -158,8 +158,8 @@ KIND = plans.Kind(
     "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
     "(200). endless=true keeps every slot busy until you cancel the loop. name=NAME makes it an experiment with its "
     "own games and models, and from=NAME@N forks it from that generation of another. With games_from=NAME it plays no "
-    "games, and trains on those of another. gate=false promotes every model that can play. docs/training.md lists "
-    "all keys.",
+    "games, and trains on those of another. gate=false promotes every model that can play. "
+    "docs/reference/training.md lists all keys.",
     "board_type=hex5 generations=4 --wait",
     _advance,
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},

@@ -1,0 +1,85 @@
+"""Runs the tutorial of games and the how-tos that continue it as written, on ``ringraft dev``."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests import forking
+from tests.docs.pages import files, listed
+from tests.node.processes import STEADY, free_ports
+
+pytestmark = pytest.mark.timeout(900)
+END_S = 300
+TUTORIAL = "docs/tutorials/game.md"
+NOT_TYPED = ("bin/ringraft dev", "export PATH=", "examples/alphazero", "board_type=connect4")
+"""The fixture starts the cluster, and ``tests/games/test_examples.py`` runs the example that needs PyTorch."""
+
+
+class Reader:
+    """Types the commands of pages in one directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.environment = forking.clean_environment() | {"TMPDIR": str(directory)}
+
+    def type(self, line: str) -> str:
+        words = shlex.split(line)
+        if words[0] == "ringraft":
+            done = forking.run(*words, cwd=self.directory, environment=self.environment, timeout_s=END_S)
+        else:
+            done = subprocess.run(words, cwd=self.directory, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, (line, done.stdout, done.stderr)
+        return done.stdout
+
+    def follow(self, page: str) -> None:
+        for name, text in files(page).items():
+            (self.directory / name).parent.mkdir(exist_ok=True)
+            (self.directory / name).write_text(text)
+        for line in listed(page):
+            if not any(part in line for part in NOT_TYPED):
+                self.type(line)
+
+    def rows(self, line: str) -> list[dict]:
+        return json.loads(self.type(f"{line} --json"))["items"]
+
+
+@pytest.fixture(scope="module")
+def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
+    """A reader who has finished the tutorial."""
+    made = Reader(tmp_path_factory.mktemp("reader"))
+    command = ["ringraft", "dev", "--port", str(free_ports(3)[0]), *STEADY]
+    with (made.directory / "dev.err").open("w") as errors:
+        dev = forking.start(command, errors, cwd=made.directory, environment=made.environment)
+    with dev.stdout:
+        try:
+            made.environment["RINGRAFT_ADDR"] = dev.stdout.readline().strip()
+            made.follow(TUTORIAL)
+            yield made
+        finally:
+            dev.terminate()
+            dev.wait(END_S)
+
+
+def test_the_game_of_the_tutorial_learns(reader: Reader) -> None:
+    elo = {row["agent"]: row["elo"] for row in reader.rows("ringraft elo leaderboard --config tictactoe")}
+    assert max(elo.values()) > elo["random"] + 100
+    [model] = (reader.directory / "best").iterdir()
+    assert "." * 9 in json.loads(model.read_text())
+
+
+def test_the_practice_run_is_rolled_back_past_its_bad_version(reader: Reader) -> None:
+    reader.follow("docs/how-to/roll-back.md")
+    generations = reader.rows("ringraft model list practice --name main")
+    assert {(row["version"], row["is_abandoned"]) for row in generations} == {(1, False), (2, True)}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["train", "ratings", "experiments", "fork", "datasets"])
+def test_every_command_of_a_how_to_works(reader: Reader, name: str) -> None:
+    reader.follow(f"docs/how-to/{name}.md")
