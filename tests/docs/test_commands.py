@@ -48,6 +48,7 @@ TESTED_ELSEWHERE = {
     "ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",
     "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772": "tests/rescue/test_recover.py",
     "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772 --confirm CLUSTER_ID": "tests/rescue/test_recover.py",
+    "ringraft data check --repair backup-files": "tests/integration/test_keeping_files.py",
     "bin/demo": "tests/cli/demo/test_processes.py",
     "ringraft notify add": "tests/integration/test_notify.py",
     "ringraft notify test": "tests/integration/test_notify.py",
