@@ -4,9 +4,11 @@
     python -m bench.failover --fault stop             SIGSTOP: the port still accepts connections
     python -m bench.failover --fault graceful         SIGTERM: the leader transfers leadership first
     python -m bench.failover --fault isolate          drop all the leader's peer traffic (needs root)
+    python -m bench.failover --fault kill_after_cut   kill -9 just as a follower returns from a cut (needs root)
     python -m bench.failover --fault slow_cpu         the leader gets a tenth of a CPU
     python -m bench.failover --fault slow_disk        each fsync of the leader takes 200 ms longer
     python -m bench.failover --mode bully             consensus mode: raft, bully, hybrid
+    python -m bench.failover --membership swim        membership mode: http, swim, hybrid
     python -m bench.failover --timers equal           heartbeats every 50 ms, elections after 300 to 600 ms
     python -m bench.failover --tls                    TLS for peers and clients (loopback only)
     python -m bench.failover --vs etcd                alternate with three etcd servers (package etcd-server)
@@ -193,7 +195,7 @@ class Contender:
             await asyncio.sleep(BEFORE_S)
             failed_at = time.monotonic()
             await system.inject(leader, fault)
-            await writer.resumed(failed_at)
+            await writer.resumed(time.monotonic())
         finally:
             is_over.set()
             await load
@@ -221,11 +223,11 @@ class Contender:
 
 
 async def run(
-    fault: str, times: int, mode: str, timers: str, vs: str | None, *, has_tls: bool = False
+    fault: str, times: int, mode: str, timers: str, vs: str | None, *, has_tls: bool = False, membership: str = "http"
 ) -> list[dict[str, object]]:
     """Inject the fault ``times`` times into each system in turn, and return each system's figures."""
     settings, options = TIMERS[timers]
-    assignments = {"consensus.mode": mode, **settings}
+    assignments = {"consensus.mode": mode, "membership.mode": membership, **settings}
     async with AsyncExitStack() as stack:
         contenders: list[Contender] = []
 
@@ -267,6 +269,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--fault", choices=[*FAULTS, *HOST_FAULTS], default="kill", help="the leader's fault (kill)")
     parser.add_argument("--mode", choices=("raft", "bully", "hybrid"), default="raft", help="consensus mode (raft)")
+    parser.add_argument("--membership", choices=("http", "swim", "hybrid"), default="http", help="its mode (http)")
     parser.add_argument("--times", type=int, default=30, help="number of faults (30)")
     parser.add_argument("--timers", choices=list(TIMERS), default="default", help="Raft time-outs (default)")
     parser.add_argument("--tls", action="store_true", help="use TLS for peers and clients")
@@ -281,7 +284,7 @@ def main() -> int:
         parser.error(f"--tls does not support --fault {options.fault}; use one of {', '.join(FAULTS)}")
     load = os.getloadavg()[0]
     arguments = (options.fault, options.times, options.mode, options.timers, options.vs)
-    found = asyncio.run(run(*arguments, has_tls=options.tls))
+    found = asyncio.run(run(*arguments, has_tls=options.tls, membership=options.membership))
     metadata = {
         "load_before": round(load, 1),
         "machine": machine_line(),

@@ -18,11 +18,14 @@ from chaos.live.switch import LinkConditions
 from chaos.nemesis.base import ClusterUnderTest, Nemesis
 from chaos.nemesis.disks import SlowSync
 from chaos.nemesis.partitions import Isolate
+from chaos.nemesis.processes import Kill
 from chaos.nemesis.resources import SlowCpu
 
-HOST_FAULTS = ("isolate", "slow_cpu", "slow_disk")
+HOST_FAULTS = ("isolate", "kill_after_cut", "slow_cpu", "slow_disk")
 CPU_SHARE = 0.1
 SYNC_LONGER_MS = 200
+CUT_S = (1.0, 5.0)
+"""The range of a cut's length. TCP's pause after a cut depends on that length."""
 
 
 class Hosts:
@@ -85,6 +88,12 @@ class Hosts:
         match fault:
             case "isolate":
                 self._nemesis = Isolate((node_id,))
+            case "kill_after_cut":
+                cut = Isolate((self._cluster.rng.choice([voter for voter in self.voters if voter != node_id]),))
+                await cut.start(self._cluster)
+                await asyncio.sleep(self._cluster.rng.uniform(*CUT_S))
+                await cut.heal(self._cluster)
+                self._nemesis = Kill((node_id,))
             case "slow_cpu":
                 self._nemesis = SlowCpu((node_id,), CPU_SHARE)
             case _:

@@ -14,6 +14,7 @@ from typing import Protocol
 import aiohttp
 
 from ringraft.consensus.core.messages import can_be_overtaken, join
+from ringraft.consensus.transport.outage import has_recovered
 
 BATCH_BYTES = 1024 * 1024
 """Queued messages are batched into WebSocket messages of about this size."""
@@ -70,6 +71,8 @@ class Outgoing:
         """The sending task while the link is up. The link closes when this task ends."""
         self._dials = 0
         """The failed attempts since the peer was last connected or heard from."""
+        self._endpoints: dict[str, tuple[str, int]] = {}
+        """The IP address and port behind the address that worked last."""
         self._frames: deque[bytes] = deque()
         self._chunks: deque[bytes] = deque()
         """Snapshot chunks. They are sent singly when nothing else is queued, so a heartbeat waits for at most one."""
@@ -93,8 +96,9 @@ class Outgoing:
         self.dialled = others[turn % len(others)] if others and is_others else self.preferred
         return self.dialled
 
-    def linked(self, took_s: float) -> None:
-        """Record a successful handshake, ``took_s`` seconds after dialling."""
+    def linked(self, took_s: float, endpoint: tuple[str, int] | None) -> None:
+        """Record a successful handshake with ``endpoint``, ``took_s`` seconds after dialling."""
+        self._endpoints = {} if endpoint is None else {self.dialled: endpoint[:2]}
         self.clear()
         self.is_up, self.preferred, self._dials = True, self.dialled, 0
         self._addresses.succeeded(self.dialled, took_s)
@@ -111,9 +115,19 @@ class Outgoing:
         """Dial the peer's most likely address now, because the peer is known to be up. Abandon any other attempt."""
         self._dials = 0
         self.redial.set()
-        connecting = self.connecting
-        if connecting is not None and not connecting.expired() and self.dialled != self.preferred:
-            connecting.reschedule(asyncio.get_running_loop().time())
+        if self.dialled != self.preferred:
+            self._abandon_attempt()
+
+    async def redial_after_outage(self) -> None:
+        """Run beside a connection attempt, and start it again as soon as a silent peer can be reached."""
+        endpoint = self._endpoints.get(self.preferred)
+        if endpoint is not None and await has_recovered(*endpoint):
+            self.dial_now()
+            self._abandon_attempt()
+
+    def _abandon_attempt(self) -> None:
+        if self.connecting is not None and not self.connecting.expired():
+            self.connecting.reschedule(asyncio.get_running_loop().time())
 
     # Sending
 

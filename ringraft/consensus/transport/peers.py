@@ -44,6 +44,11 @@ PATH = "/raft/connect"
 HANDSHAKE_S = 2.0
 PING_S = 2.0
 """The ping interval. A link is closed if a pong takes longer than half of it."""
+UNACKNOWLEDGED_MS_MAX = 1000
+"""A link is closed if TCP gets no acknowledgement for this long.
+
+TCP doubles its pause before each retransmission, so after a longer outage a new connection is faster.
+"""
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
 """The longest pause between connection attempts. It is below the election timeout, so that links recover first."""
@@ -280,6 +285,7 @@ class PeerLinks:
         """Connect, authenticate, and send until the link breaks."""
         assert self._session is not None
         begun_s = asyncio.get_running_loop().time()
+        watching = asyncio.create_task(link.redial_after_outage())
         try:
             async with asyncio.timeout(HANDSHAKE_S) as link.connecting:
                 socket = await self._session.ws_connect(
@@ -288,12 +294,13 @@ class PeerLinks:
                 )  # fmt: skip
         finally:
             link.connecting = None
+            watching.cancel()
         try:
             self._channel.voter(socket.get_extra_info("peercert"))
-            _limit_unsent_bytes(socket)
+            _limit_delays(socket)
             async with asyncio.timeout(HANDSHAKE_S):
                 version = await self._prove_dialling(socket, link.peer_id)
-            link.linked(asyncio.get_running_loop().time() - begun_s)
+            link.linked(asyncio.get_running_loop().time() - begun_s, socket.get_extra_info("peername"))
             self.refusals.pop(link.peer_id, None)
             logger.info("link up action=link_up node=%s peer=%s version=%d", self._node_id, link.peer_id, version)
             self._listener.on_link(link.peer_id, True)
@@ -466,11 +473,13 @@ class PeerLinks:
         return hmac.digest(key, signed, hashlib.sha256)
 
 
-def _limit_unsent_bytes(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Limit the unsent bytes in the kernel's buffer, on platforms that support it."""
+def _limit_delays(socket: aiohttp.ClientWebSocketResponse) -> None:
+    """Limit how long messages can wait in the kernel's buffer, on platforms that support it."""
     raw_socket = socket.get_extra_info("socket")
     if raw_socket is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):
         raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+    if raw_socket is not None and hasattr(sockets, "TCP_USER_TIMEOUT"):
+        raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX)
 
 
 async def _wait_closed(socket: aiohttp.ClientWebSocketResponse) -> None:

@@ -22,7 +22,7 @@ from ringraft.consensus.base import NotLeader, Role, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.messages import Chunk, Message, TimeoutNow, encode
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.transport import outgoing
+from ringraft.consensus.transport import outage, outgoing
 from ringraft.consensus.transport import peers as transport
 from ringraft.consensus.transport.handshake import SUPPORTED_VERSIONS, HandshakeLimiter, VersionRange
 from ringraft.consensus.transport.peers import HandshakeError, PeerLinks
@@ -470,6 +470,40 @@ async def test_peer_that_connects_is_dialled_at_once_although_another_address_ha
         await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
         await one.stop()
         await two.stop()
+
+
+async def test_a_link_does_not_wait_for_an_attempt_that_an_outage_swallowed(monkeypatch: pytest.MonkeyPatch) -> None:
+    def lose_the_first(connect):
+        calls = []
+
+        async def lossy(*arguments, **options):
+            calls.append(arguments)
+            if len(calls) == 1:
+                await asyncio.Event().wait()
+            return await connect(*arguments, **options)
+
+        return lossy
+
+    monkeypatch.setattr(transport, "HANDSHAKE_S", 10 * HANG_S)
+    ports = free_ports(2)
+    one, two = await links("n1", ports).start(), await links("n2", ports).start()
+    try:
+        await until(lambda: one.listener.up and two.listener.up)
+        monkeypatch.setattr(outage, "_try_port", lose_the_first(outage._try_port))
+        session = SimpleNamespace(ws_connect=lose_the_first(one.links._session.ws_connect))
+        with monkeypatch.context() as patch:
+            patch.setattr(one.links, "_session", session)
+            one.listener.up.clear()
+            two.links._incoming["n1"].cut()
+            await until(lambda: one.listener.up == {"n2"})
+    finally:
+        await one.stop()
+        await two.stop()
+
+
+async def test_a_port_that_answers_the_first_attempt_had_no_outage(one: LinkServer) -> None:
+    assert not await outage.has_recovered("127.0.0.1", one.port)
+    assert not await outage.has_recovered("127.0.0.1", free_ports(1)[0])
 
 
 async def test_peer_that_restarts_at_another_address_is_reconnected() -> None:
