@@ -45,7 +45,7 @@ class TrainingRun:
     def commands(self, tables: Tables, *, is_over: bool = False) -> Iterator[ops.Op]:
         rng = self._rng
         if LOOP not in tables.loops:
-            yield from () if is_over else (GAME, ops.StartLoop(LOOP, b"\x80", ORDER))
+            yield from () if is_over else (ops.StartLoop(LOOP, b"\x80", ORDER) if GAME.name in tables.games else GAME,)
             return
         if is_over:
             yield from () if tables.loops[LOOP].has_ended else (ops.ControlLoop(LOOP, "cancel"),)
