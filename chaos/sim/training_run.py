@@ -26,6 +26,8 @@ LOOP: Final = "loop-toy"
 HALF: Final = 16
 NOTHING: Final = bytes(HALF)
 WORKERS: Final = ("trainer", "stranger")
+REPORT_CHANCES: Final = {"trainer": 0.7, "stranger": 0.3}
+"""The chance that a worker's attempt reports in a round. The slower one also reports items that were taken over."""
 SLOTS: Final = 3
 FORKS: Final = 20
 GAME: Final = ops.AddGame("toy", bytes(32), ("random",), (), b"\x80", has_state=True)
@@ -39,8 +41,8 @@ class TrainingRun:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._results: dict[int, ops.Complete] = {}
-        """By fencing token: what each attempt will report, from what it read when it began."""
+        self._results: dict[int, tuple[str, ops.Complete]] = {}
+        """By fencing token: each attempt's worker and its report, from what it read when it began."""
 
     def commands(self, tables: Tables, *, is_over: bool = False) -> Iterator[ops.Op]:
         rng = self._rng
@@ -53,11 +55,13 @@ class TrainingRun:
         held = {node: sorted(tables.indexes.leases.get(node, ())) for node in WORKERS}
         for item in (tables.items[name] for names in held.values() for name in names):
             assert item.grant is not None
-            if item.grant.token not in self._results and not _has_missed_its_model(tables, item):
-                self._results[item.grant.token] = self._result(tables, item, item.grant.token)
+            if item.grant.token not in self._results and not _cannot_know_its_model(tables, item):
+                self._results[item.grant.token] = item.grant.node_id, self._result(tables, item, item.grant.token)
+            if item.grant.started_log_ms is None:
+                yield ops.Start(item.spec.work_id, item.grant.token)
         yield from self._owner(tables)
-        for token in [token for token in self._results if rng.random() < 0.7]:
-            yield self._results.pop(token)
+        for token in [token for token, (node, _) in self._results.items() if rng.random() < REPORT_CHANCES[node]]:
+            yield self._results.pop(token)[1]
         for node in rng.sample(WORKERS, len(WORKERS)):
             yield ops.Claim(node, None, max(1, SLOTS - len(held[node])), 5000, None)
 
@@ -100,12 +104,16 @@ class TrainingRun:
         return ops.Complete(item.spec.work_id, token, msgpack.packb(result), trainer_state=state)
 
 
-def _has_missed_its_model(tables: Tables, item: Item) -> bool:
-    """Whether the best model has changed between the grant of self-play that names none and this look at it."""
+def _cannot_know_its_model(tables: Tables, item: Item) -> bool:
+    """Self-play that names no model reads the best one at its start. That may be still to come, or the best changed."""
     new, grant, best = item.spec.new, item.grant, tables.configs.get(KEY)
-    if new.work_type != "selfplay" or grant is None or best is None or "model" in unpacked_map(new.config):
+    if new.work_type != "selfplay" or grant is None or "model" in unpacked_map(new.config):
         return False
-    return (best.promoted_wall_ms or 0) > grant.expires_wall_ms - grant.lease_ms
+    return grant.started_wall_ms is None or (best is not None and (best.promoted_wall_ms or 0) > grant.started_wall_ms)
+
+
+def takeovers(tables: Tables) -> int:
+    return sum(item.spec.retries.takeovers for item in tables.items.values() if item.spec.retries is not None)
 
 
 def rollbacks(tables: Tables) -> int:

@@ -29,6 +29,7 @@ MACHINES_MAX: Final = 500
 DOLLARS_MAX: Final = 1e9
 FILE_BYTES_MAX: Final = 64 * 1024
 IDLE_S, START_WITHIN_S, BOOT_TIMEOUT_S = 300, 60, 1800
+REPLACE_BELOW: Final = 0.5
 OLD_PYTHON: Final = re.compile(r"(?<![a-z])py(?:thon)?[:-]?(3\.(?:10|\d))(?!\d)")
 WEEK_S: Final = 7 * 86_400
 
@@ -54,6 +55,11 @@ POOL: Final = schema.Object({
     "idle_s": _seconds(0, "How long a machine that is not needed is kept.", IDLE_S),
     "start_within_s": _seconds(1, "The pool grows until the waiting items would start in this time.", START_WITHIN_S),
     "boot_timeout_s": _seconds(1, "A machine that has not joined by then is given back.", BOOT_TIMEOUT_S),
+    "replace_below": Field(
+        schema.Number(0, 0.9),
+        f"Replace a machine below this part of the others' games per dollar; 0: never. Default: {REPLACE_BELOW}.",
+        fix="write a fraction, such as replace_below: 0.5",
+    ),
     "worker": Field(
         schema.Map(schema.Anything(), 64), "The `worker.*` settings of its workers.", refers=True,
         fix="write settings as in worker: {allow_code: true}",
@@ -74,6 +80,7 @@ class Pool:
     """The worker's settings as they were written, and the label ``pool``."""
     setup: str
     """A hash of the fields that a machine keeps for its life. Limits and the choice of offers are not among them."""
+    replace_below: float
 
     @property
     def is_trusted(self) -> bool:
@@ -181,6 +188,7 @@ def pool_of(order: PoolOrder) -> Pool:
         round(1000 * pool.get("boot_timeout_s", BOOT_TIMEOUT_S)),
         worker,
         hashlib.sha256(setup.encode()).hexdigest()[:12],
+        pool.get("replace_below", REPLACE_BELOW),
     )
 
 

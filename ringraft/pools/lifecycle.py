@@ -18,6 +18,7 @@ from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import FAILURES_MAX, offer_key
 from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
+from ringraft.pools.replacing import poorest
 from ringraft.pools.waiting import Activity
 from ringraft.state.cluster.decide.enrolment import token_of
 from ringraft.state.commands import AdoptMachine, MoveMachine, NoteMachine, Release
@@ -165,7 +166,15 @@ class _Round:
             found += self._releases(machine) if step is None else [step]
             if machine.state not in LEAVING and (step is None or step.state not in LEAVING):
                 staying.append(machine)
-        return [*found, *self._surplus(staying)]
+        found += self._surplus(staying)
+        return found or self._replacement()
+
+    def _replacement(self) -> list[Step]:
+        """Give back the machine that is far below the others. It is no failure, so the pool rents another at once."""
+        if (found := poorest(self._tables, self._record, self._seen.now_ms)) is None:
+            return []
+        machine, why = found
+        return [MoveMachine(machine.node_id, DRAINING, why, Setback(avoid=machine.host, avoid_ms=AVOID_HOST_MS))]
 
     def _notes(self, machine: MachineRecord, entry: Machine | None) -> Iterator[NoteMachine]:
         name, seen = machine.node_id, self._seen

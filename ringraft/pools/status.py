@@ -25,6 +25,7 @@ from ringraft.state.pools.machines import (
 )
 from ringraft.state.records import PAUSED, MachineRecord, PoolOrder, PoolRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.speeds import shown_per_dollar
 from ringraft.state.view import rfc3339, traffic_view
 
 BUDGET_WARNED: Final = 0.8
@@ -202,6 +203,7 @@ def _machine_view(tables: Tables, record: PoolRecord, machine: MachineRecord, no
         "price_per_hour": machine.price_micros / MICROS,
         "spend": cost_of(machine, wall_ms) / MICROS,
         "traffic": traffic_view(machine.traffic),
+        "games_per_dollar": shown_per_dollar(tables, machine.node_id, machine.price_micros),
         "label": machine.label,
         "provider_id": machine.machine_id or None,
         "host": machine.host or None,

@@ -2,15 +2,16 @@
 
 Waking every claim for each new item would cause a thundering herd. So each item that becomes ready gives one credit,
 and a credit wakes the longest-waiting claim that could get work. A claim that got work passes a credit on if more work
-of its kind is ready. A wake-up is only a hint: the woken claim is proposed again.
+of its kind is ready. A wake-up is only a hint: the woken claim is proposed again. For the items of a loop,
+the fastest workers' claims are woken first.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol
+from typing import Any, Protocol
 
 from ringraft.state.commands import Claim
 from ringraft.state.model import Applied
@@ -52,6 +53,8 @@ class Ready(Protocol):
     """The part of the state machine that long polling reads."""
 
     def could_claim(self, op: Claim) -> bool: ...
+
+    def fastest_first(self, work_id: str) -> Callable[[Claim], Any] | None: ...
 
 
 class WaitingClaim:
@@ -128,10 +131,13 @@ class WaitingClaims:
         """Wake as many claims as the applied entry could serve."""
         credits = TIMER_CREDITS if timers_fired else 0
         freed: dict[str, None] = {}
+        order: Callable[[Claim], Any] | None = None
         for event in applied.events:
             credits += event.type in TRAINING_EVENTS and event.data.get("work_type") == "training"
             if event.type in READYING_EVENTS:
                 credits += 1
+                if order is None and "group" in event.data:
+                    order = machine.fastest_first(event.data["work_id"])
             elif event.type in FREEING_EVENTS:
                 freed[event.data.get("node_id", "")] = None
             elif event.type in RESUMED_EVENTS:
@@ -144,7 +150,7 @@ class WaitingClaims:
             elif event.type == DRAINED_EVENT:
                 self._wake_node(event.data["node_id"])
         if credits:
-            self.sweep(machine, credits)
+            self.sweep(machine, credits, order)
         for node_id in freed:
             for claim in self._of_node.get(node_id.lower(), ()):
                 if claim.is_asleep and machine.could_claim(claim.op):
@@ -155,9 +161,10 @@ class WaitingClaims:
         if self._claims and machine.could_claim(op):
             self.sweep(machine, 1)
 
-    def sweep(self, machine: Ready, credits: int) -> None:
-        """Wake up to ``credits`` claims that could get work, longest-waiting first. Any surplus is not saved."""
-        for claim in self._claims.values():
+    def sweep(self, machine: Ready, credits: int, order: Callable[[Claim], Any] | None = None) -> None:
+        """Wake up to ``credits`` claims that could get work, by default longest-waiting first. No surplus is saved."""
+        claims = self._claims.values()
+        for claim in claims if order is None else sorted(claims, key=lambda one: order(one.op)):
             if credits <= 0:
                 break
             if claim.is_asleep and machine.could_claim(claim.op):

@@ -17,7 +17,7 @@ from weakref import WeakSet
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, Indeterminate, NotLeader, ProposalError, Status, Unavailable
 from ringraft.replica.events import EventRing
-from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaims
+from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaim, WaitingClaims
 from ringraft.responses.work import WorkItem
 from ringraft.state.commands import Claim
 from ringraft.state.encoding.versions import fit_to_version
@@ -130,7 +130,7 @@ class Replica:
         return self.machine.log_ms
 
     def log_now_ms(self) -> int:
-        """Estimate the cluster's monotonic clock now, for display. The leader's own reading is at least this."""
+        """Estimate the cluster's monotonic clock now, as a hint. The leader's own reading is at least this."""
         return self.machine.log_ms + int((self._clock.monotonic_s() - self.applied_at_s) * 1000)
 
     @property
@@ -259,7 +259,7 @@ class Replica:
                 # Work may have become ready while this claim was in flight, when it could not be woken.
                 if self.machine.could_claim(op):
                     await waiting.woken(min(remaining_s, pause_s))
-                elif not await waiting.woken(remaining_s):
+                elif not await self._has_work_by(waiting, until_s):
                     return outcome
                 waiting.claiming()
                 outcome = await self.submit(command, deadline_s=deadline_s)
@@ -267,6 +267,14 @@ class Replica:
             # The entry that woke this claim may have made more items ready than the claim took.
             self._waiting_claims.pass_on(self.machine, op)
         return outcome
+
+    async def _has_work_by(self, waiting: WaitingClaim, until_s: float) -> bool:
+        """Wait until the claim is woken or could take over an item, which time alone can bring about."""
+        loop = asyncio.get_running_loop()
+        while (every_ms := self.machine.recheck_ms(waiting.op)) and until_s - loop.time() > every_ms / 1000:
+            if await waiting.woken(every_ms / 1000) or self.machine.could_take_over(waiting.op, self.log_now_ms()):
+                return True
+        return await waiting.woken(until_s - loop.time())
 
     async def read_barrier(self, *, deadline_s: float) -> int:
         """Wait until this node can serve a linearizable read, and return the read index."""

@@ -36,6 +36,7 @@ class Peer(KnownNode):
     """As the node reported them."""
     reachable_via: Literal["direct", "relay"]
     drained: bool | None
+    games_per_dollar: NotRequired[float]
     distrusted: NotRequired[Distrust]
     traffic: NotRequired[Traffic]
     out_of_service: NotRequired[list[OutOfService]]
@@ -338,6 +339,8 @@ class Machine(KnownNode, Loads):
     unhealthy: str | None
     last_seen_s: float | None
     cost_per_hour: float | None
+    games_per_dollar: float | None
+    """The games that a dollar buys while it only plays; null without a price or a measured speed."""
     leases: int
     work_ids: list[str]
     usage: Usage

@@ -57,6 +57,8 @@ class RentedMachine(TypedDict):
     requested_at: Time
     changed_at: Time
     is_outdated: bool
+    games_per_dollar: float | None
+    """The games that a dollar buys while it only plays; null without a price or a measured speed."""
 
 
 class AvoidedHost(TypedDict):

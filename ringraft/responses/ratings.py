@@ -61,6 +61,8 @@ class SetAside(TypedDict):
 class MatchWorkers(TypedDict):
     set_aside: list[SetAside]
     available: int | None
+    has_slow_second: bool
+    """Whether exactly two are available, and one would lose every match to the other by a takeover."""
 
 
 class ResultRecorded(TypedDict):

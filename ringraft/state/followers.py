@@ -15,7 +15,7 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.tables import Tables
 from ringraft.state.training import placement
 from ringraft.state.training.datasets import DATASETS_SINCE
-from ringraft.state.training.decide import campaign, cost, dataset, generation, loop
+from ringraft.state.training.decide import campaign, cost, dataset, generation, loop, pace
 from ringraft.state.training.generations import GENERATIONS_SINCE
 
 
@@ -40,6 +40,7 @@ EARLY_FOLLOWERS = (Follower("dataset", dataset.new_trainings, dataset.follow_tra
 
 FOLLOWERS = (
     Follower("", cost.metered, cost.follow),
+    Follower("", pace.completed, pace.follow),
     Follower("receiver", ended_or_retried, notice.follow_items),
     Follower("receiver", notice.ends_of_loops, notice.follow_loop),
     Follower("campaign", ended_or_retried, campaign.follow, is_followed=True),

@@ -391,6 +391,7 @@ def check_indexes(tables: Tables) -> None:
         "follow_ups",
         "deciding_items",
         "restarted",
+        "loop_leases",
         "state_holders",
         "live_of",
         "leased_of",

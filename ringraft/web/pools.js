@@ -64,6 +64,7 @@ function machineTable({ name, machines, ended }, known, isPaid) {
     ["For", (machine) => duration(secondsSince(machine.changed_at)), "number"],
     ["Items", (machine) => count(machine.items), "number wide"],
     isPaid && ["Per hour", (machine) => money(machine.price_per_hour), "number"],
+    isPaid && ["Games per dollar", ({ games_per_dollar: games }) => (games == null ? NONE : count(games)), "number wide"],
     isPaid && ["Spent", (machine) => cost(machine.spend), "number"],
     ["Traffic", (machine) => traffic(machine.traffic) ?? muted(NONE), "number wide"],
     ["Note", (machine) => capitalize(machine.detail) || muted(NONE), "grow"],

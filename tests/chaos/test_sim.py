@@ -7,7 +7,7 @@ import pytest
 from chaos.sim import world
 from chaos.sim.batch import SeedSpec, quiet, simulate
 from chaos.sim.history_operator import history_command
-from tests.breadth import sampled
+from tests.breadth import by_tier, sampled
 
 
 @pytest.fixture(autouse=True)
@@ -55,8 +55,14 @@ def test_forks_and_restores_among_faults_cause_no_violation(seed: int, monkeypat
     assert any(one.forked_from for one in seen[-1].ancestries.values()) and seen[-1].game_histories
 
 
-@pytest.mark.parametrize("seed", sampled(range(10), usual=[0]))
-def test_a_loop_with_rollbacks_keeps_to_one_line(seed: int) -> None:
-    result = simulate(SeedSpec(seed, 40.0, 3, is_training=True))
-    assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 40 --nodes 3 --training --timeline"
-    assert result.counts["rollbacks"] or seed, "the usual seed has rollbacks"
+def test_a_loop_with_rollbacks_keeps_to_one_line() -> None:
+    """Any change of the rules changes what a seed does. So seeds run until they have had both events."""
+    unseen = {"rollbacks", "takeovers"}
+    for seed in range(10):
+        result = simulate(SeedSpec(seed, 40.0, 3, is_training=True))
+        replay = f"python -m chaos.sim replay {seed} --seconds 40 --nodes 3 --training --timeline"
+        assert result.violation is None, replay
+        unseen = {name for name in unseen if not result.counts[name]}
+        if not unseen and by_tier(True, long=False):
+            break
+    assert not unseen

@@ -134,6 +134,12 @@ class FakeMachine:
         self.looks += 1
         return "PENDING" in self.states.values()
 
+    def recheck_ms(self, op: Claim) -> None:
+        return None
+
+    def fastest_first(self, work_id: str) -> None:
+        return None
+
     def next_due(self) -> tuple[int | None, int | None]:
         return self.due_log_ms, min(self.delayed.values(), default=None)
 

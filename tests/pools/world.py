@@ -103,7 +103,7 @@ class World:
         self.market = market or Market(self.clock, random.Random(seed))
         self.machine, self.runs, self.events = machine or newest(), RunTimes(600), []
         self.leader, self.deposed, self.unheard_rate = None, [], 0.0
-        self.boot_s, self.run_s = 10, 20
+        self.boot_s, self.run_s, self.slower = 10, 20, {}
         self.broken_hosts, self.unwell, self.claims = set(), {}, True
         self.capabilities, self.work_types = {"cpus": 4, "memory_gb": 32, "gpus": [RTX]}, None
         self.workers, self.due_ms = {}, {}
@@ -236,12 +236,15 @@ class World:
             else:
                 self._step(name, now_ms)
 
+    def _host_of(self, name):
+        return getattr(self.tables.machines.get(name), "host", "")
+
     def _step(self, name, now_ms):
         for work_id in list(self.tables.indexes.leases.get(name, ())):
             item = self.tables.items[work_id]
             token = next((one.token for one in item.members if one.node_id == name), item.grant.token)
             if token not in self.due_ms:
-                self.due_ms[token] = now_ms + 1000 * self.run_s
+                self.due_ms[token] = now_ms + 1000 * self.run_s * self.slower.get(self._host_of(name), 1)
                 self.do(ops.Start(work_id, token))
             if now_ms >= self.due_ms[token]:
                 self.do(ops.Complete(work_id, token))

@@ -21,6 +21,7 @@ from ringraft.membership.base import Member
 from ringraft.responses import parts
 from ringraft.responses.cluster import ClusterStatus, ClusterSummary, Health, Leadership, Peer
 from ringraft.settings.tree import NodeEntry
+from ringraft.state.training.speeds import shown_per_dollar
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
@@ -336,6 +337,8 @@ def _peer(call: Call, member: Member) -> Peer:
             view["traffic"] = traffic_view(moved.traffic)
         if faults := out_of_service(tables, member.node_id):
             view["out_of_service"] = faults
+        if (games := shown_per_dollar(tables, member.node_id)) is not None:
+            view["games_per_dollar"] = games
     return view
 
 

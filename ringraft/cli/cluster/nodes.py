@@ -36,6 +36,7 @@ list_nodes = commands.read(
               "OUT OF SERVICE~": _out_of_service,
               "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",
               "+TRAFFIC": lambda row: traffic_text(row.get("traffic")),
+              "+GAMES/$#": lambda row: row.get("games_per_dollar"),
               "+ADDRESSES": lambda row: ",".join(row["addresses"])}),
     example="node list",
 )  # fmt: skip

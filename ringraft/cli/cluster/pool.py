@@ -159,11 +159,11 @@ def _print_pool(found: Answer) -> None:
         echo()
         rows = [
             (one["node_id"], one["state"], age(one["changed_at"]), one["items"], _money(one["price_per_hour"]),
-             _money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"], one["host"],
-             ago(one["requested_at"]), one["detail"])
+             one.get("games_per_dollar"), _money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"],
+             one["host"], ago(one["requested_at"]), one["detail"])
             for one in machines
         ]  # fmt: skip
-        columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "SPEND#")
+        columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "?GAMES/$#", "SPEND#")
         print_table((*columns, "?TRAFFIC", "?ID", "?HOST", "?REQUESTED", "NOTE~"), rows)
 
 

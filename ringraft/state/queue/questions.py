@@ -7,7 +7,7 @@ replicated rules. What merely reacts to the queue is a follower instead (``state
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from ringraft.state.model import NewItem, Rejected
@@ -112,6 +112,14 @@ class Questions(ABC):
     @abstractmethod
     def bound_late(self, item: Item) -> Item:
         """The item to grant, with what ``bound`` could not know yet. Only an item of a variant can change."""
+
+    @abstractmethod
+    def outrun(self, items: Iterator[Item], op: ops.Claim, spare: Any, log_ms: int) -> Iterable[tuple[int, Item]]:
+        """Of leased items that are alike, those that the claim should take over, each with its urgency."""
+
+    @abstractmethod
+    def after_takeover(self, item: Item, node_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
+        """The records to install when the node takes this leased item over."""
 
     # -- finishing ---------------------------------------------------------------------------------------------
 

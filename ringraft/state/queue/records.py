@@ -15,6 +15,7 @@ import msgpack
 from ringraft.state.model import (
     FINAL,
     LEASED,
+    LOOP_PREFIX,
     PENDING,
     Compact,
     HistoryEntry,
@@ -125,6 +126,8 @@ class Retries:
     """``restarts.resume_point`` at the newest release."""
     kept_for: Annotated[str, Since(8)] = ""
     """The only worker that gets the item for now (``scheduling.kept``). It has the same timer as ``avoided``."""
+    takeovers: Annotated[int, Since(8)] = 0
+    """How often a faster worker has taken the item over."""
 
 
 @record
@@ -173,6 +176,13 @@ class ItemSpec:
         new.work_type, new.class_key, spec.submitter = shape[0], shape[1], shape[6]
         if new.game is None:
             new.requirements = shape[2]
+
+
+def is_of_loop(spec: ItemSpec) -> bool:
+    """Whether this is self-play, a training or a match that a loop made for one worker. A user's item never is."""
+    if not spec.id.startswith(LOOP_PREFIX) or spec.added_by or (spec.parent is None and spec.minted is None):
+        return False
+    return spec.new.work_type in ("selfplay", "training", "evaluation") and not spec.new.gang_size
 
 
 @lru_cache(maxsize=4096)

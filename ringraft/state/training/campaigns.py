@@ -41,7 +41,7 @@ from ringraft.state.queue.scheduling.policy import (
 )
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.queue.storage.indexes import Indexes
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, loops, speeds
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, source_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.training.placement import trainer_for
@@ -123,6 +123,18 @@ def is_held_back(tables: TrainingTables, order: CampaignOrder) -> bool:
     """Whether an endless loop's self-play waits for the next training to begin."""
     plays = _fills_slots(order) and not _plays_none(tables, order)
     return plays and _lead_left(tables, order, tables.tallies[loops.campaign_id(order)]) == 0
+
+
+def is_awaited(tables: TrainingTables, item: Item, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> bool:
+    """Whether a loop waits for its item. An endless loop's games matter only at ``lead_games``, after urgent work."""
+    loop = loops.loop_of(tables, item)
+    if loop is None or loop.state != ACTIVE:
+        return False
+    if loop.order is None or item.spec.minted is None or item.spec.shape[0] != speeds.SELFPLAY:
+        return True
+    train = tables.tallies[loops.campaign_id(loop.order.train)]
+    lacks_games = train.fresh - (train.taken if train.open else 0) < (loop.order.train.games or 0)
+    return lacks_games and is_held_back(tables, loop.order.play) and not _has_urgent_work(tables, work_types, spare)
 
 
 def _waits_for_gate(tables: TrainingTables, order: CampaignOrder) -> bool:
@@ -385,6 +397,9 @@ class CampaignItemFactory:
         if not order.unit and self._has_fixes:
             return 1
         size = order.item_units or self._expected(order)
+        if order.loop and order.item_units and wanted is None and self._tables.version >= speeds.SPEEDS_SINCE:
+            # Under ``lead_games`` items stay whole, because the lead is rounded up to whole items.
+            size = speeds.sized(self._tables, self._spare.node_id, order.class_key, size)
         return size if wanted is None else min(size, wanted)
 
     def _has_room(self, order: CampaignOrder) -> bool:

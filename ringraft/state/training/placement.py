@@ -1,6 +1,7 @@
 """Where a training runs: on the machine of the last one, which has the trainer's state and the window.
 
 Any other machine would first download both. So a training is kept for that machine (``queue.scheduling.kept``).
+A much faster worker that takes the training over (``races``) becomes the trainer.
 """
 
 from __future__ import annotations

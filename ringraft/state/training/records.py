@@ -237,11 +237,15 @@ class UsageRecord(Stored):
 
 @stored("pace", key=lambda one: one.node_id.lower())
 class PaceRecord(Stored):
-    """A node's measured speed on campaign items: the time per unit of work (such as a game), from start to end."""
+    """A node's measured speed on the items of campaigns and loops: the time per unit of work, from start to end."""
 
     node_id: str
     paces: tuple[tuple[str, str, int], ...]
-    """(work_type, class_key, microseconds per unit), most recently measured last."""
+    """(work_type, class_key, microseconds per unit), most recently measured last. They size campaigns' items."""
+    times: Annotated[tuple[tuple[str, int, int], ...], Since(8)] = ()
+    """(class_key, kind, microseconds per unit) in the same order. They compare nodes; see ``speeds``."""
+    late: Annotated[tuple[tuple[str, int, int], ...], Since(8)] = ()
+    """(class_key, until which log time it counts as slow, how often in a row it was found late); see ``races``."""
 
 
 @stored("held")

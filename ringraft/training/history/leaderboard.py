@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from itertools import permutations
 
 from ringraft.responses import ratings
 from ringraft.state.queue.scheduling.policy import able_workers
@@ -11,6 +12,7 @@ from ringraft.state.records import CampaignOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
+from ringraft.state.training.races import Race
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import (
@@ -77,5 +79,8 @@ def workers_view(tables: Tables, variant: str | None) -> ratings.MatchWorkers:
             found = tables.outliers[name]
             rows.append({"node_id": found.node_id, "reason": "outlier", "since": since, "cause": found.cause})
     shape = shape_of(tables, CampaignOrder("evaluation", b"", class_key=variant or ""))
-    available = sum(1 for _ in able_workers(tables, shape)) if tables.version >= OUTLIERS_SINCE else None
-    return {"set_aside": rows, "available": available}
+    if tables.version < OUTLIERS_SINCE:
+        return {"set_aside": rows, "available": None, "has_slow_second": False}
+    able = list(able_workers(tables, shape))
+    is_uneven = len(able) == 2 and any(Race(tables, variant or "", *pair).is_far() for pair in permutations(able))
+    return {"set_aside": rows, "available": len(able), "has_slow_second": is_uneven}

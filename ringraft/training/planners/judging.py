@@ -102,7 +102,7 @@ class Standing:
     set_aside: Mapping[str, int]
     """The workers whose results do not count, with the time from which."""
     workers: int | None
-    """How many workers can play its matches. None while a voter is older than release 0.4."""
+    """How many workers can play its matches, not counting a slow second one. None while a voter is older than 0.4."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:

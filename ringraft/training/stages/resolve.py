@@ -54,7 +54,8 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
         known["peer"] = (await _get(cluster, f"/models/{source}")).get("model")
     if variant and (workers := await _get(cluster, f"/elo/workers?config={variant}")):
         known["set_aside"] = {one["node_id"].lower(): wall_ms_of(one["since"]) for one in workers["set_aside"]}
-        known["workers"] = workers["available"]
+        # A gate would wait long for its check, and without a third worker the games of both would count anyway.
+        known["workers"] = 1 if workers.get("has_slow_second") else workers["available"]
     if config.get("planner") == "loop":
         query = f"id={loop_id_of(item['work_id'])}&consistency=linearizable"
         known["changes"] = (await _get(cluster, f"/loop/status?{query}")).get("changes", {})

@@ -159,6 +159,7 @@ function machineCard(machine) {
     : stat("Last seen", machine.last_seen_s === null ? "never" : `${duration(machine.last_seen_s)} ago`);
   const cost = machine.cost_per_hour !== null && [
     stat("Per hour", money(machine.cost_per_hour)),
+    Number.isFinite(machine.games_per_dollar) && stat("Games per dollar", count(machine.games_per_dollar)),
     stat("Spent", money(usage.spend)),
     stat("Spent idle", money(usage.idle_spend)),
   ];

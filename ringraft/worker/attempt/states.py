@@ -195,6 +195,9 @@ def advance(state: State, event: Event) -> Transition:
             return _stop(state, event)
         case Drain(grace_s):
             return _drain(state, grace_s)
+        case LeaseLost("stale_token" | "already_final") if phase is Phase.SETTING_UP:
+            # Others take a new machine's items over, so it would never finish a setup. The start is refused afterwards.
+            return state, ()
         case LeaseLost(code) if code not in REQUEUED_CODES:
             return _stop(state, Stop(f"lease_gone:{code}", at_once=code in REPLACED_CODES))
         case LeaseLost(code) if phase not in FINISHED:

@@ -98,6 +98,12 @@ def test_a_replaced_attempt_is_killed_and_saves_nothing():
     assert NO_REPORT == trace(RUNNING, (LeaseLost("stale_token"), RUNNING, Signal(0)), (TERMINATED, REPORTING, FREE))
 
 
+@pytest.mark.parametrize("code", ["stale_token", "already_final"])
+def test_a_setup_goes_on_when_another_worker_has_the_item(code):
+    lines = (LeaseLost(code), SETTING_UP), (NEXT, STARTING), (LeaseLost(code), STARTING, ABORT), (NEXT, REPORTING)
+    assert NO_REPORT == trace(SETTING_UP, *lines)
+
+
 def test_only_a_stop_at_once_aborts_the_saving_of_a_checkpoint():
     assert NO_REPORT == trace(
         RUNNING,

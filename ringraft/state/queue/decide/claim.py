@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import gang, preempt
+from ringraft.state.queue.decide import gang, preempt, takeover
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
 from ringraft.state.queue.decide.item import check_token, failed_event, item_event_data, lease_event_data, wrong_state
 from ringraft.state.queue.decide.restarts import released
@@ -69,7 +69,11 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
         )
         if decision is not None:
             return decision
-    return _grant(tables, narrowed(tables, op, spare) if tables.indexes.kept else op, spare, count, lease_ms, at)
+    op = narrowed(tables, op, spare) if tables.indexes.kept else op
+    if count > 0 and tables.indexes.loop_leases:
+        if (decision := takeover.take_over(tables, op, spare, count, lease_ms, at)) is not None:
+            return decision
+    return _grant(tables, op, spare, count, lease_ms, at)
 
 
 def _grant(
@@ -219,7 +223,7 @@ def spare_of(tables: QueueTables, op: ops.Claim) -> FreeCapacity:
 
 
 def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
-    """Whether the claim would be granted anything now. Checks each distinct set of requirements at most once."""
+    """Whether the claim would be granted anything now, apart from takeovers. Checks each shape at most once."""
     if op.max_items < 1 or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
         return False
     spare = spare_of(tables, op)
@@ -246,6 +250,14 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
             if not size_of(shape) or (is_allowed if found is None else gang_may_take_turn)(tables, shape)
         )
     )
+
+
+def could_take_over(tables: QueueTables, op: ops.Claim, log_ms: int) -> bool:
+    """Whether the claim would take over an item at this time. That reads every lease, so it is asked rarely."""
+    if not tables.indexes.loop_leases or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
+        return False
+    spare = spare_of(tables, op)
+    return bool(takeover.candidates(tables, narrowed(tables, op, spare), spare, log_ms))
 
 
 def _asks_for(tables: QueueTables, op: ops.Claim, work_id: str) -> bool:

@@ -284,6 +284,10 @@ class FreeCapacity:
         """
         if (self._states or self._tables.indexes.state_holders) and self._lacks_state(shape):
             return False
+        return self._load is None or self.has_resources(shape)
+
+    def has_resources(self, shape: ShapeKey) -> bool:
+        """Like ``has``, but for an item that brings its state along."""
         if self._load is None or not (requirements := self._tables.requirements_of(shape)):
             return True
         return self._load.leaves_room(requirements, self.capabilities, self._tables.version)

@@ -25,6 +25,7 @@ from ringraft.state.queue.records import (
     NodeRecord,
     ShapeKey,
     class_of_shape,
+    is_of_loop,
 )
 from ringraft.state.queue.storage.groups import GroupCounts
 from ringraft.state.queue.storage.items import Items
@@ -125,6 +126,8 @@ class Indexes:
         """lower-case node id -> ids of the items leased to it."""
         self.held_types: dict[tuple[str, str], int] = {}
         """(lower-case node id, work type) -> number of leases."""
+        self.loop_leases: dict[tuple[ShapeKey, str | None, bool], dict[str, None]] = {}
+        """(shape, group, whether a campaign made them) -> ids of the leased items of loops."""
         self.state_holders: dict[tuple[str, str], str] = {}
         """(variant, experiment) -> id of the leased training that has this trainer's state."""
         self.live_of: dict[str, int] = {}
@@ -384,6 +387,14 @@ class Indexes:
             del self.held_types[key]
         if spec.new.requirements:
             self._count_load(item, node_id, change)
+        if spec.new.class_key and is_of_loop(spec):
+            alike = self.loop_leases.setdefault(kind := (spec.shape, spec.new.group, spec.minted is not None), {})
+            if change > 0:
+                alike[spec.id] = None
+            else:
+                del alike[spec.id]
+                if not alike:
+                    del self.loop_leases[kind]
 
     def _count_load(self, item: Item, node_id: str, change: int) -> None:
         """Add or remove the resources that a node's lease on an item uses."""

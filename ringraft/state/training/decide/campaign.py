@@ -30,7 +30,6 @@ from ringraft.state.training.records import (
     DONE,
     CampaignOrder,
     CampaignRecord,
-    PaceRecord,
     TallyRecord,
     TrainingTables,
 )
@@ -45,9 +44,6 @@ MILLION = 1_000_000
 SHARE_MAX = 1000
 WINDOW_MAX = 256
 """The largest window in items. Before version 7, also the most files in a window."""
-
-PACES_MAX = 16
-"""The most classes whose speed is recorded per node. The least recently measured class is dropped."""
 
 WORKERS_MAX = 128
 """The most workers whose games a sequential test keeps apart. Those of the one that played longest ago then stay in."""
@@ -287,13 +283,12 @@ def follow(tables: TrainingTables, changes: Sequence[tuple[Item, Item]], at: Ent
 
 
 class _Counts:
-    """Collects how finished or retried items change campaigns, their progress counters and measured node speeds."""
+    """Collects how finished or retried items change campaigns and their progress counters."""
 
     def __init__(self, tables: TrainingTables, at: EntryContext) -> None:
         self._tables = tables
         self._at = at
         self._tallies: dict[str, TallyRecord] = {}
-        self._paces: dict[str, PaceRecord] = {}
 
     def count_state_change(self, item: Item, name: str, born: int, units: int) -> None:
         """Count a campaign item that became final or was retried."""
@@ -313,7 +308,6 @@ class _Counts:
                 tally = replace(tally, error=_missing_model_warning(self._tables, item))
             if campaign.order.sprt is not None:
                 tally = _with_games(self._tables, tally, item)
-            self._pace(item, units)
         elif item.state is WorkState.FAILED:
             error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= CAMPAIGN_FIXES_SINCE else ""
             nodes = {node_id for node_id, _, _ in item.spec.retries.failures} if item.spec.retries else set()
@@ -343,26 +337,11 @@ class _Counts:
     def _tally(self, name: str) -> TallyRecord | None:
         return self._tallies.get(name) or self._tables.tallies.get(name)
 
-    def _pace(self, item: Item, units: int) -> None:
-        grant, key = item.grant, item.spec.shape[:2]
-        if grant is None or grant.started_log_ms is None:
-            return
-        name = grant.node_id.lower()
-        took_us = max(1, (self._at.log_ms - grant.started_log_ms) * 1000 // units)
-        record = self._paces.get(name) or self._tables.paces.get(name)
-        others = [one for one in record.paces if one[:2] != key] if record is not None else []
-        before = next((one[2] for one in record.paces if one[:2] == key), took_us) if record is not None else took_us
-        # Exponential moving average with weight 1/4, because the speed of a shared machine varies.
-        paces = (*others[-(PACES_MAX - 1) :], (*key, (3 * before + took_us) // 4))
-        if record is not None or len(self._tables.paces) + len(self._paces) < self._tables.limits.nodes_max:
-            self._paces[name] = PaceRecord(grant.node_id, paces)
-
     def decision(self) -> Decision:
         """The accumulated changes, including the campaigns that end or pause as a result."""
         tables = self._tables
         events: list[PendingEvent] = []
         records: dict[RecordId, Any] = {("tally", name): tally for name, tally in self._tallies.items()}
-        records |= {("pace", name): pace for name, pace in self._paces.items()}
         for name, tally in self._tallies.items():
             campaign = tables.campaigns[name]
             changed, emitted = _settled(campaign, tally, self._at)

@@ -126,7 +126,7 @@ def follow(tables: TrainingTables, changes: Sequence[Change], at: EntryContext) 
     if loop is None:
         return None
     for old, new in changes:
-        if old is not None and old.is_leased and not new.is_leased:
+        if old is not None and old.is_leased and (not new.is_leased or new.holders()[0] not in old.holders()):
             loop.count_time(old)
         if new.end is None and (old is None or old.end is not None):
             loop.began(new)
