@@ -13,6 +13,7 @@ import sqlite3
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Protocol
 
 from ringraft.archive.row import ArchiveRow
@@ -28,6 +29,13 @@ BATCH_ITEMS = 500
 
 PAUSE_S = 0.05
 """Pause between batches. It limits archiving to 10,000 items/s, and so its share of the event loop."""
+
+BUSY_ITEMS = 4
+GATHER_S = 0.2
+"""With ``BUSY_ITEMS`` waiting after a pause, it lasts up to this much longer, until half a batch or a read waits.
+
+A transaction costs as much as dozens of rows.
+"""
 
 READ_WAIT_S = 2.0
 """Longest time that a read of the archive waits for the backlog. After that it returns the rows stored so far."""
@@ -83,6 +91,7 @@ class Backlog:
         self._scan: _Scan | None = None
         self._work = asyncio.Event()
         self._stored = asyncio.Event()
+        self._readers = 0
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -93,14 +102,6 @@ class Backlog:
 
     # Called by the replica during apply. These methods do not block or raise.
 
-    def finished(self, index: int, work_id: str) -> None:
-        """Queue an item that became final in entry ``index``."""
-        self._note(index, work_id)
-
-    def reopened(self, index: int, work_id: str) -> None:
-        """Queue the removal of a finished item that was retried in entry ``index``."""
-        self._note(index, work_id)
-
     def rescan(self, index: int) -> None:
         """Start over after a snapshot at ``index`` replaced the state, which may have items that the archive lacks."""
         self._pending.clear()
@@ -110,7 +111,8 @@ class Backlog:
         self._scan = _Scan() if is_ahead else None
         self._work.set()
 
-    def _note(self, index: int, work_id: str) -> None:
+    def finished(self, index: int, work_id: str) -> None:
+        """Queue an item that became final in entry ``index``."""
         # Replaying the log after a restart reports items that are archived already.
         if index <= self._archive.archived_index:
             return
@@ -121,13 +123,20 @@ class Backlog:
         self._pending.append((index, work_id, self._find(work_id)))
         self._work.set()
 
+    reopened = finished
+    """Queue the removal of a finished item that was retried. ``step`` tells the two apart by the record."""
+
     async def wait_stored(self, index: int) -> None:
         """Wait at most ``READ_WAIT_S`` until the items that finished up to entry ``index`` are archived."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(READ_WAIT_S):
-                while self._pending and self._pending[0][0] <= index:
-                    self._stored.clear()
-                    await self._stored.wait()
+        self._readers += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(READ_WAIT_S):
+                    while self._pending and self._pending[0][0] <= index:
+                        self._stored.clear()
+                        await self._stored.wait()
+        finally:
+            self._readers -= 1
 
     # The background task.
 
@@ -141,7 +150,13 @@ class Backlog:
                 log.error("archive write failed action=archive_failed fault=%s retry_s=%g", fault, RETRY_S)
                 await asyncio.sleep(RETRY_S)
             else:
-                await asyncio.sleep(PAUSE_S)
+                await self._pause()
+
+    async def _pause(self) -> None:
+        for _ in range(1 + round(GATHER_S / PAUSE_S)):
+            await asyncio.sleep(PAUSE_S)
+            if self._readers or self._scan is not None or not BUSY_ITEMS <= len(self._pending) < BATCH_ITEMS // 2:
+                return
 
     async def drain(self, timeout_s: float) -> bool:
         """Archive for at most ``timeout_s`` seconds, or until a write fails. Return True if the backlog is empty."""
@@ -157,7 +172,7 @@ class Backlog:
     async def step(self) -> None:
         """Archive one batch. On sqlite3.Error the batch stays in the backlog."""
         state = self._state()
-        batch = [self._pending[position] for position in range(min(BATCH_ITEMS, len(self._pending)))]
+        batch = list(islice(self._pending, BATCH_ITEMS))
         newest = {work_id: record for _, work_id, record in batch}
         final = [self._to_row(record) for record in newest.values() if record is not None and record.is_final]
         reopened = [work_id for work_id, record in newest.items() if record is not None and not record.is_final]

@@ -51,8 +51,8 @@ CREATE INDEX IF NOT EXISTS item_plans ON item (finished_wall_ms, key) WHERE work
 CREATE TABLE IF NOT EXISTS meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 """
 
-ROWS_AT_ONCE = 64
-"""Rows per INSERT statement.
+ROWS_AT_ONCE = 128
+"""The most rows per INSERT statement. SQLite before 3.32 allows 999 parameters.
 
 After each statement the thread has to take the GIL back from a busy event loop, so one statement per row takes three
 times as long.
@@ -416,11 +416,7 @@ class Archive:
     def _store(self, rows: Sequence[ArchiveRow], keys: list[tuple[str]], through: int, is_lacking: bool) -> None:
         def change(connection: sqlite3.Connection) -> None:
             connection.executemany("DELETE FROM item WHERE key = ?", keys)
-            whole = len(rows) - len(rows) % ROWS_AT_ONCE
-            for start in range(0, whole, ROWS_AT_ONCE):
-                values = list(chain.from_iterable(rows[start : start + ROWS_AT_ONCE]))
-                connection.execute(INSERT + ", ".join([ROW] * ROWS_AT_ONCE), values)
-            connection.executemany(INSERT + ROW, rows[whole:])
+            _insert(connection, rows)
             for each in self._derived:
                 each.stored(connection, rows)
             _set_meta(connection, (("archived_index", through), ("is_lacking", int(is_lacking))))
@@ -495,6 +491,17 @@ def rows_after(connection: sqlite3.Connection, after: int, limit: int, bytes_max
         if size > bytes_max:
             break
     return found, last
+
+
+def _insert(connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
+    """Each statement has a power of two of rows, so that there are few statements to compile and to cache."""
+    start, count = 0, ROWS_AT_ONCE
+    while start < len(rows):
+        while start + count > len(rows):
+            count //= 2
+        values = list(chain.from_iterable(rows[start : start + count]))
+        connection.execute(INSERT + ", ".join([ROW] * count), values)
+        start += count
 
 
 def _set_meta(connection: sqlite3.Connection, meta: Iterable[tuple[str, int]]) -> None:

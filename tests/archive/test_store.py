@@ -21,6 +21,7 @@ from ringraft.state.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Entry, Epoch, NewItem
 from tests.node.fakes import FakeMachine, sealed
+from tests.waiting import until
 
 
 def item(work_id, second=0, **fields):
@@ -97,6 +98,12 @@ async def test_history_is_paged_by_finish_time_newest_first(archive):
     assert seen == [f"i{n}" for n in reversed(range(25))]
 
 
+@pytest.mark.parametrize("count", [1, store.ROWS_AT_ONCE - 1, 2 * store.ROWS_AT_ONCE + 5])
+async def test_a_batch_of_any_size_is_stored_whole(archive, count):
+    await archive.store([item(f"i{n}") for n in range(count)], [], 1)
+    assert await archive.count() == count
+
+
 async def test_history_is_filtered(archive):
     await archive.store([item("a", group="g", state="FAILED"), item("b", work_type="training")], [], 1)
     assert [i["work_id"] for i in (await archive.history(group="g"))[0]] == ["a"]
@@ -147,6 +154,27 @@ async def test_the_backlog_archives_finished_items(archive):
     assert archive.archived_index == 9
     assert await archive.item("a") is not None
     assert await archive.item("c") is None
+
+
+@pytest.mark.parametrize(
+    ("waiting", "has_reader", "pauses"), [(1, False, 1), (10, False, 5), (10, True, 1), (500, False, 1)]
+)
+async def test_a_busy_backlog_gathers_rows_unless_a_read_waits(archive, monkeypatch, waiting, has_reader, pauses):
+    backlog, slept = backlog_of(archive, machine_of(9, a="COMPLETED")), []
+    for _ in range(waiting):
+        backlog.finished(9, "a")
+    readers = [asyncio.create_task(backlog.wait_stored(9))] if has_reader else []
+    await until(lambda: backlog._readers == len(readers))
+
+    async def pause(seconds):
+        slept.append(seconds)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio, "sleep", pause)
+        await backlog._pause()
+    assert len(slept) == pauses
+    await backlog.step()
+    await asyncio.gather(*readers)
 
 
 async def test_a_reopened_item_leaves_the_archive(archive):
