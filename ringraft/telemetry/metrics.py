@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import accumulate
 from math import inf
-from operator import attrgetter
 from typing import Any, Protocol
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
@@ -22,7 +21,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from ringraft.consensus.base import Role, Status
-from ringraft.state.model import Applied, Done, Event, Rejected
+from ringraft.state.model import Applied, Done, Rejected
 from ringraft.state.records import Item
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
@@ -39,7 +38,7 @@ REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 SYNCS_KEPT = 1000
 """Number of recent syncs from which ``sync_p99_ms`` is computed."""
 
-TYPE = attrgetter("type")
+TIMED = ("WORK_CLAIMED", "WORK_COMPLETED")
 FINISHED = {"WORK_COMPLETED": "completed", "WORK_FAILED": "failed", "WORK_CANCELLED": "cancelled"}
 
 GAUGE_HELP = {
@@ -150,6 +149,8 @@ class Metrics:
             "LEADER_ELECTED": elections,
             **{kind: finished.labels(outcome) for kind, outcome in FINISHED.items()},
         }
+        self._events: collections.defaultdict[str, int] = collections.defaultdict(int)
+        """The events since the last scrape, by type. A counter would take a lock for each."""
         self._membership_events = {
             name: self._counter(f"ringraft_membership_{name}", text)
             for name, text in {
@@ -182,8 +183,8 @@ class Metrics:
             registry=self._registry,
         )
 
-    def _log_times(self, name: str, text: str) -> Histogram:
-        return Histogram(f"ringraft_raft_{name}_seconds", text, buckets=LOG_BUCKETS_S, registry=self._registry)
+    def _log_times(self, name: str, text: str) -> _Times:
+        return _Times(f"ringraft_raft_{name}_seconds", text, LOG_BUCKETS_S, self._registry)
 
     def synced(self, seconds: float) -> None:
         """Record the duration of one WAL write and fsync."""
@@ -211,6 +212,8 @@ class Metrics:
 
     def render(self) -> bytes:
         """The text of ``/metrics``; its type is ``CONTENT_TYPE``."""
+        for kind, counter in self._by_event.items():
+            counter.inc(self._events.pop(kind, 0))
         return generate_latest(self._registry)
 
     def observe_request(self, route: str, method: str, code: int, seconds: float) -> None:
@@ -251,15 +254,15 @@ class Metrics:
             elif isinstance(outcome, Done) and outcome.value.get("claimed") == []:
                 for reason in outcome.value["reasons"]:
                     self._refused.labels(reason).inc()
-        for kind, count in collections.Counter(map(TYPE, applied.events)).items():
-            counter = self._by_event.get(kind)
-            if counter is not None:
-                counter.inc(count)
         for event in applied.events:
+            self._events[event.type] += 1
+            if event.type not in TIMED or self._find is None or (item := self._find(event.data["work_id"])) is None:
+                continue
             if event.type == "WORK_CLAIMED":
-                self._time_wait(event)
-            elif event.type == "WORK_COMPLETED":
-                self._time_run(event)
+                if not item.history:
+                    self._wait.observe(max(0, event.at_wall_ms - item.spec.created_wall_ms) / 1000)
+            elif item.grant is not None and item.grant.started_wall_ms is not None:
+                self._run.observe(max(0, event.at_wall_ms - item.grant.started_wall_ms) / 1000)
 
     def _count_renewals(self, leases: Iterable[Mapping[str, Any]]) -> None:
         for lease in leases:
@@ -268,43 +271,33 @@ class Metrics:
             elif lease.get("code") == "stale_token":
                 self._leases["fenced"].inc()
 
-    def _time_wait(self, event: Event) -> None:
-        item = self._find(event.data["work_id"]) if self._find is not None else None
-        if item is not None and not item.history:
-            self._wait.observe(max(0, event.at_wall_ms - item.spec.created_wall_ms) / 1000)
-
-    def _time_run(self, event: Event) -> None:
-        item = self._find(event.data["work_id"]) if self._find is not None else None
-        if item is not None and item.grant is not None and item.grant.started_wall_ms is not None:
-            self._run.observe(max(0, event.at_wall_ms - item.grant.started_wall_ms) / 1000)
-
-    def _job_times(self, name: str, text: str) -> _JobTimes:
-        times = _JobTimes(f"ringraft_job_{name}_seconds", text)
-        self._registry.register(times)
-        return times
+    def _job_times(self, name: str, text: str) -> _Times:
+        return _Times(f"ringraft_job_{name}_seconds", text, JOB_BUCKETS_S, self._registry)
 
     def _counter(self, name: str, text: str, *labels: str) -> Counter:
         return Counter(name, text, labels, registry=self._registry)
 
 
-class _JobTimes(Collector):
-    """A histogram without locks, for values that are observed once per item.
+class _Times(Collector):
+    """A histogram without locks, for values that are observed once per item or log entry.
 
     prometheus_client's own histogram takes two locks per observation.
     """
 
-    def __init__(self, name: str, text: str) -> None:
+    def __init__(self, name: str, text: str, bounds_s: tuple[float, ...], registry: CollectorRegistry) -> None:
         self._name = name
         self._text = text
-        self._counts = [0] * (len(JOB_BUCKETS_S) + 1)
+        self._bounds_s = bounds_s
+        self._counts = [0] * (len(bounds_s) + 1)
         self._sum_s = 0.0
+        registry.register(self)
 
     def observe(self, seconds: float) -> None:
-        self._counts[bisect_left(JOB_BUCKETS_S, seconds)] += 1
+        self._counts[bisect_left(self._bounds_s, seconds)] += 1
         self._sum_s += seconds
 
     def collect(self) -> Iterator[Metric]:
-        bounds = map(floatToGoString, (*JOB_BUCKETS_S, inf))
+        bounds = map(floatToGoString, (*self._bounds_s, inf))
         buckets = list(zip(bounds, accumulate(self._counts), strict=True))
         yield HistogramMetricFamily(self._name, self._text, buckets=buckets, sum_value=self._sum_s)
 

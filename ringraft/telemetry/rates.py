@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from operator import attrgetter
 
 from ringraft.base.clock import Clock
 from ringraft.state.model import Applied
 
 WINDOW_S = 60
-TYPE = attrgetter("type")
 
 COUNTED = {
     "WORK_ADDED": "added",
@@ -29,16 +27,15 @@ class Rates:
         self._seconds: deque[tuple[int, Counter[str]]] = deque(maxlen=WINDOW_S)
 
     def applied(self, applied: Applied) -> None:
-        """Count the work events of one log entry. Called during apply; does not block or raise."""
-        counted = Counter(map(TYPE, applied.events)) if applied.events else {}
-        if counted.keys().isdisjoint(COUNTED):
+        """Count the events of one log entry. Called during apply; does not block or raise."""
+        if not applied.events:
             return
         second = int(self._clock.monotonic_s())
         if not self._seconds or self._seconds[-1][0] != second:
             self._seconds.append((second, Counter()))
-        for kind, count in counted.items():
-            if kind in COUNTED:
-                self._seconds[-1][1][COUNTED[kind]] += count
+        counts = self._seconds[-1][1]
+        for event in applied.events:
+            counts[event.type] += 1
 
     def per_minute(self) -> dict[str, float]:
         """Return ``{added_per_minute, …}`` over the last minute, or since the node started if that is shorter."""
@@ -48,4 +45,4 @@ class Rates:
             if second > now_s - WINDOW_S:
                 total += counts
         span_s = min(WINDOW_S, max(1.0, now_s - self._started_s))
-        return {f"{name}_per_minute": round(total[name] * 60 / span_s, 2) for name in COUNTED.values()}
+        return {f"{name}_per_minute": round(total[kind] * 60 / span_s, 2) for kind, name in COUNTED.items()}
