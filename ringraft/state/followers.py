@@ -62,6 +62,7 @@ def concerns_followers(tables: Tables, changes: list[Change]) -> bool:
         return True
     for _, item in changes:
         spec = item.spec
-        if spec.new.class_key or spec.id.startswith(LOOP_PREFIX):
+        is_of_training = spec.new.work_type in cost.METERED_TYPES or spec.minted is not None
+        if (is_of_training and spec.new.class_key) or spec.id.startswith(LOOP_PREFIX):
             return True
     return False

@@ -61,7 +61,8 @@ class StateMachine:
     """
 
     def __init__(self, *, strict: bool = False, version: int = BASELINE) -> None:
-        self._tables = Tables(version)
+        self.tables = self._tables = Tables(version)
+        """The records and indexes. Read only."""
         self._digest = Digest(self._tables.items.compact)
         self._strict = strict
         self._snapshots: WeakSet[snapshot.FrozenState] = WeakSet()
@@ -441,11 +442,6 @@ class StateMachine:
     def is_configured(self) -> bool:
         """Whether ``Configure`` was applied. From then on, the log's limits override each node's settings."""
         return self._tables.is_configured
-
-    @property
-    def tables(self) -> Tables:
-        """The records and indexes. Read only."""
-        return self._tables
 
     def digest(self) -> str:
         """SHA-256 over (index, log time, sum of the records' hashes): equal on all nodes at equal index."""

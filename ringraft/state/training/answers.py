@@ -50,7 +50,8 @@ class Answers(TrainingTables):
         return with_game(self, new) if self.games else new
 
     def bound_late(self, item: Item) -> Item:
-        item = with_late_game(self, freed(item))
+        if self.games or item.spec.retries is not None or item.spec.new.game is not None:
+            item = with_late_game(self, freed(item))
         return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:

@@ -28,7 +28,7 @@ from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.queue.decide.retries import avoiding
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
-from ringraft.state.queue.records import SEQS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
+from ringraft.state.queue.records import SEQS_PER_ENTRY, Item, ItemSpec, KeyRecord, ShapeKey, class_of_shape
 from ringraft.state.queue.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
 from ringraft.state.queue.tables import QueueTables
 
@@ -228,14 +228,9 @@ class NewItems:
             return Rejected(
                 "queue_full", f"{message}, and {indexes.live_of.get(self._submitter, 0)} are: wait for some"
             )
-        shapes = {item.spec.shape for item, _ in fresh}
-        new_shapes = len(shapes - indexes.shapes.keys())
-        if new_shapes and len(indexes.shapes) + new_shapes - self._freed(shapes) > limits.shapes_max:
-            return full("shapes_max", limits.shapes_max, "distinct requirements of live items")
-        classes = {class_of_shape(shape) for shape in shapes}
-        new_classes = len(classes - tables.classes.keys())
-        if new_classes and len(tables.classes) + new_classes - self._freed(classes) > limits.classes_max:
-            return full("classes_max", limits.classes_max, "classes of live items")
+        if len(fresh) > min(limits.shapes_max - len(indexes.shapes), limits.classes_max - len(tables.classes)):
+            if (fault := self._check_kinds({item.spec.shape for item, _ in fresh})) is not None:
+                return fault
         groups: dict[str, int] = {}
         waiting: dict[str, int] = {}
         for item, _ in fresh:
@@ -251,6 +246,18 @@ class NewItems:
         for name, count in waiting.items():
             if len(indexes.dependents.get(name, ())) + count > limits.dependents_max:
                 return full("dependents_max", limits.dependents_max, f"live items that depend on {name}")
+        return None
+
+    def _check_kinds(self, shapes: set[ShapeKey]) -> Rejected | None:
+        """Check the limits on the shapes and the classes of unfinished items."""
+        tables, limits, indexes = self._tables, self._tables.limits, self._tables.indexes
+        new_shapes = len(shapes - indexes.shapes.keys())
+        if new_shapes and len(indexes.shapes) + new_shapes - self._freed(shapes) > limits.shapes_max:
+            return full("shapes_max", limits.shapes_max, "distinct requirements of live items")
+        classes = {class_of_shape(shape) for shape in shapes}
+        new_classes = len(classes - tables.classes.keys())
+        if new_classes and len(tables.classes) + new_classes - self._freed(classes) > limits.classes_max:
+            return full("classes_max", limits.classes_max, "classes of live items")
         return None
 
     def _freed(self, planned: Set[Any]) -> int:

@@ -15,7 +15,7 @@ from ringraft.state.queue.decide.restarts import released
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import NOTHING, Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import Grant, Item, KeyRecord, ShapeKey
-from ringraft.state.queue.scheduling.fair_share import FairQueue
+from ringraft.state.queue.scheduling.fair_share import FairQueue, only_turn
 from ringraft.state.queue.scheduling.gang import (
     has_offered,
     is_complete,
@@ -82,7 +82,8 @@ def _grant(
     """Grant up to ``count`` items in fair-share order."""
     maker = tables.item_maker(op, at, spare)
     made, join = (NOTHING, dict.items) if maker is None else (maker.items, maker.join)
-    turns = FairQueue(tables, op.work_types, spare, join, lambda shape: gang_may_take_turn(tables, shape))
+    only = only_turn(tables, op.work_types, spare) if count == 1 and maker is None else None
+    turns = only or FairQueue(tables, op.work_types, spare, join, partial(gang_may_take_turn, tables))
     # What has been made before the first turn is for other nodes, and stays PENDING.
     pending = dict(made) if made else NOTHING
     items: dict[str, Item | None] = {}

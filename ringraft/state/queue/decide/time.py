@@ -59,7 +59,8 @@ def is_any_due(tables: QueueTables, at: EntryContext) -> bool:
     for timers in (indexes.log_timers, indexes.key_timers, indexes.lock_timers, indexes.node_timers):
         if timers.size and (top := timers.top()) is not None and top[0] <= at.log_ms:
             return True
-    return bool(tables.gang_reservations) or ((top := indexes.wall_timers.top()) is not None and top[0] <= at.wall_ms)
+    top = indexes.wall_timers.top() if indexes.wall_timers.size else None
+    return bool(tables.gang_reservations) or (top is not None and top[0] <= at.wall_ms)
 
 
 def item_due(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:

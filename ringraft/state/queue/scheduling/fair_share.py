@@ -18,8 +18,10 @@ from ringraft.state.queue.scheduling.policy import (
     SHARES_SINCE,
     FreeCapacity,
     account_of,
+    after_grant,
     cost_of,
     cost_of_submitter,
+    has_room,
     leases_left,
     limit_of,
     offered_classes,
@@ -143,6 +145,47 @@ class Account:
         self.waiting: list[tuple[int, ClassKey, ItemSource, int]] = []
         self.turns: dict[ClassKey, int] = {}
         """The virtual time of the last turn of each class that had one in this claim."""
+
+
+class OnlyTurn:
+    """What a ``FairQueue`` gives a claim of one item if all ready items are alike, without building its heaps."""
+
+    __slots__ = ("_class", "_clock", "_key", "_name", "_submitter")
+
+    def __init__(self, tables: QueueTables, key: ClassKey, name: str) -> None:
+        self._key, self._name = key, name
+        self._class, self._clock, self._submitter = after_grant(tables, key)
+
+    def take_up_to(self, count: int) -> tuple[str]:
+        return (self._name,)
+
+    def give_back(self) -> None:
+        raise AssertionError("only the item of a gang is given back")
+
+    def clock(self) -> int:
+        return self._clock
+
+    def classes(self) -> dict[ClassKey, ClassRecord]:
+        return {self._key: self._class}
+
+    def submitters(self) -> dict[RecordId, SubmitterRecord]:
+        return {} if self._submitter is None else {("submitter", self._key[2]): self._submitter}
+
+
+def only_turn(tables: QueueTables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> OnlyTurn | None:
+    """None if there is a choice to make, or no item for the node."""
+    offered = list(islice(offered_classes(tables, work_types), 2))
+    if len(offered) != 1 or len(offered[0][1].shapes) != 1 or tables.version < SHARES_SINCE:
+        return None
+    [(key, of_class)] = offered
+    [shape] = of_class.shapes.values()
+    if shape.key[5] or not has_room(tables, spare.node_id, key[0]):
+        return None
+    if spare.refuses(shape.key) is not None or not spare.fits(shape.key):
+        return None
+    top = shape.ready.top()
+    assert top is not None
+    return OnlyTurn(tables, key, top[1])
 
 
 class FairQueue:
