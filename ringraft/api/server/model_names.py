@@ -71,7 +71,7 @@ def _names(config: Mapping[str, Any]) -> Iterator[tuple[str, re.Match[str]]]:
 
 
 def has_names(config: Mapping[str, Any]) -> bool:
-    return any(_names(config))
+    return not config.keys().isdisjoint(MODEL_FIELDS) and any(_names(config))
 
 
 def resolved(

@@ -74,7 +74,8 @@ async def work_stream(call: Call) -> web.StreamResponse:
         writer_limit=FRAME_BYTES_MAX,
     )
     await socket.prepare(request)
-    await Connection(call, socket).serve()
+    # In this task, every frame would resume all the coroutines of the HTTP server and its middleware.
+    await asyncio.create_task(Connection(call, socket).serve(), name="stream-reader")
     return socket
 
 
