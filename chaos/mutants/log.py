@@ -180,8 +180,8 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.storage.wal:WriteAheadLog.sync",
-                "self._synced = written\n",
-                "self._synced = self._written\n",
+                "self.synced = written\n",
+                "self.synced = self.written\n",
             ),
         ),
     ),

@@ -75,8 +75,8 @@ wall_s: Final = STEADY.now_s
 class SystemClock:
     """The clocks of this machine."""
 
-    def monotonic_s(self) -> float:
-        return time.monotonic()
+    # Raft reads this clock dozens of times for each entry, so there is no call in between.
+    monotonic_s = staticmethod(time.monotonic)
 
     def monotonic_ms(self) -> int:
         return time.monotonic_ns() // 1_000_000

@@ -184,6 +184,11 @@ class Replicated(Protocol):
         """The voter table as of the last applied entry. Every change creates a new object."""
         ...
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a request waits for an entry to be applied here."""
+        ...
+
     def apply(self, index: int, entry: Entry) -> Applied:
         """Apply an entry. Called once per entry, in order; must be deterministic and must not raise."""
         ...

@@ -47,6 +47,12 @@ logger = logging.getLogger(__name__)
 
 STALL_MS = 150
 """A timer that fires more than this late means that the process was paused or starved of CPU."""
+APPLY_EVERY_S = 0.02
+"""While entries keep arriving and no request waits for them, a follower applies them together at this interval.
+
+That takes less CPU time than a step for each. No timer is needed: after the last entry the leader sends the commit
+index alone, and such a message always causes a step.
+"""
 
 
 def failed(error: Exception) -> asyncio.Future[Outcome]:
@@ -95,6 +101,7 @@ class RaftNode:
         self.is_running = self._is_closed = False
         self._closing_links: asyncio.Task[None] | None = None
         self._leadership = Leadership(None, Epoch(0, 0))
+        self._stepped_s = 0.0
         self._timer = StepTimer(loop, clock, self._step)
 
         self.voter_set = voter_set = open_voter_set(
@@ -247,7 +254,7 @@ class RaftNode:
             rejected.set_result(supported)
             return rejected
         future = self._proposals.add(supported, self._clock.monotonic_s() + deadline_s)
-        self._timer.soon()
+        self._timer.soon(for_proposals=True)
         return future
 
     async def read_barrier(self, *, deadline_s: float) -> int:
@@ -351,10 +358,14 @@ class RaftNode:
         if self.is_running:
             self._meter.synced(took_s)
             self.log.synced()
-            if self.log.may_commit() or self.log.is_behind():
+            if self.log.may_commit() or (self.log.is_behind() and self._is_apply_due()):
                 self._timer.soon()
 
-    def _step(self, late_s: float) -> None:
+    def _is_apply_due(self) -> bool:
+        is_awaited = self.log.is_leader() or self._replicated.is_awaited or self._reads.is_applying
+        return is_awaited or self._clock.monotonic_s() >= self._stepped_s + APPLY_EVERY_S
+
+    def _step(self, late_s: float, is_for_proposals: bool) -> None:
         if not self.is_running:
             return
         if late_s * 1000 > STALL_MS:
@@ -364,13 +375,22 @@ class RaftNode:
             )
             self.log.reset_election_timer()
         try:
-            self._advance()
+            if is_for_proposals and self.log.is_leader() and self.log.has_quorum():
+                self._append_proposals()
+            else:
+                self._advance()
         except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
             self._fail(error)
 
+    def _append_proposals(self) -> None:
+        """The part of ``_advance`` that new proposals need."""
+        append_due_s = math.inf if self._transfers.is_in_progress else self.entries.append_batches()
+        self._syncer.after_pending()
+        self._timer.wake_by(min(append_due_s, self._proposals.next_deadline_s() or math.inf))
+
     def _advance(self) -> None:
         log = self.log
-        began_s = self._clock.monotonic_s()
+        began_s = self._stepped_s = self._clock.monotonic_s()
         self._tail_recovery.drive(began_s)
         log.tick()
         self._meter.committed(log.commit_index())
@@ -381,14 +401,14 @@ class RaftNode:
         self._proposals.expire(now_s)
         self._transfers.drive(now_s)
         append_due_s = math.inf
-        if log.is_leader():
+        if is_leader := log.is_leader():
             self.entries.committed(log.commit_index(), began_s)
             self._snapshots.restart_stalled()
             if not self._transfers.is_in_progress:
                 append_due_s = self.entries.append_batches()
         self._reads.drive()
         self._scheduler.begin_if_due()
-        if log.is_leader():
+        if is_leader:
             # Let the links send first: the followers' syncs take longest, and the sync thread competes for the GIL.
             self._syncer.after_pending()
         else:

@@ -177,7 +177,7 @@ class Proposals:
 
     def expire(self, now_s: float) -> None:
         """Fail the proposals whose deadline has passed."""
-        while self._deadlines and (self._deadlines[0][0] <= now_s or self._deadlines[0][2].future is None):
+        while (deadline_s := self.next_deadline_s()) is not None and deadline_s <= now_s:
             _, _, proposal = heapq.heappop(self._deadlines)
             if proposal.index:
                 proposal.fail(_unknown(proposal))
@@ -206,7 +206,7 @@ def _unknown(proposal: Proposal) -> Exception:
 
 logger = logging.getLogger(__name__)
 
-BARRIERS = (Begin, SetMode, *VOTER_CHANGES)
+BARRIERS = frozenset({Begin, SetMode, *VOTER_CHANGES})
 """Commands that change the epoch or the quorum. No entry is appended after one of them until it is applied."""
 
 
@@ -307,14 +307,16 @@ class EntryBatcher:
     def _append(self, base: EpochBase, own: list[Command]) -> None:
         count_max = self._commands_max - len(own)
         while True:
-            taken = self._proposable(self._proposals.take(count_max))
+            taken = self._proposals.take(count_max)
+            if not BARRIERS.isdisjoint([type(proposal.command.op) for proposal in taken]):
+                taken = self._proposable(taken)
             if not taken and not own:
                 return
             entry = Entry(
                 log_ms=base.log_ms + self._clock.monotonic_ms() - base.monotonic_ms,
                 wall_ms=self._clock.wall_ms(),
                 epoch=Epoch(base.generation, base.number),
-                commands=(*own, *(proposal.command for proposal in taken)),
+                commands=(*own, *[proposal.command for proposal in taken]),
             )
             encoded = self._encoded(entry)
             if not isinstance(encoded, Rejected):
@@ -330,7 +332,7 @@ class EntryBatcher:
         index = self._log.append(encoded)
         self._meter.appended(index)
         self._pipeline.appended(index, self._clock.monotonic_s())
-        if any(isinstance(command.op, BARRIERS) for command in entry.commands):
+        if not BARRIERS.isdisjoint([type(command.op) for command in entry.commands]):
             self._barrier_index = index
 
     def _proposable(self, taken: list[Proposal]) -> list[Proposal]:
@@ -357,7 +359,7 @@ class EntryBatcher:
         Decoding each entry again as a check would cost a twelfth of the leader's CPU.
         """
         try:
-            has_change = any(isinstance(command.op, VOTER_CHANGES) for command in entry.commands)
+            has_change = not {type(command.op) for command in entry.commands}.isdisjoint(VOTER_CHANGES)
             command = (CHANGE if has_change else ENTRY) + encode_entry(entry)
         except ValueError as error:
             logger.error("a command cannot be encoded action=encode_failed node=%s: %r", self._log.node_id, error)

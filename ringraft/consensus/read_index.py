@@ -68,6 +68,11 @@ class Reads:
         self._confirmation: Confirmation | None = None
         self._applying: list[tuple[int, asyncio.Future[int]]] = []
 
+    @property
+    def is_applying(self) -> bool:
+        """Whether a read has its read index, and waits for this node to apply up to it."""
+        return bool(self._applying)
+
     async def barrier(self, *, deadline_s: float) -> int:
         """Get a read index and wait until it is applied. Raises NotLeader, Unavailable."""
         log = self._log

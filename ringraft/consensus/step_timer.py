@@ -18,28 +18,34 @@ TIMER_SLACK_S = 0.0005
 
 
 class StepTimer:
-    """Schedules calls of ``step``, and passes it the number of seconds by which its timer fired late."""
+    """Schedules calls of ``step``.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, step: Callable[[float], None]) -> None:
+    It passes the number of seconds by which its timer fired late, and whether new proposals are the only cause.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, step: Callable[[float, bool], None]) -> None:
         self._loop = loop
         self._clock = clock
         self._do_step = step
         self._is_stopped = False
         self._is_step_due = False
+        self._is_for_proposals = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
         """The time at which the timer will fire, or last fired."""
         self._due_s = math.inf
         """The deadline as of the last step. The timer may be set earlier."""
 
-    def soon(self) -> None:
+    def soon(self, *, for_proposals: bool = False) -> None:
         """Schedule a call of ``step`` after the event loop's callbacks that are ready now."""
+        self._is_for_proposals = for_proposals and (self._is_for_proposals or not self._is_step_due)
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._loop.call_soon(self._step)
 
     def later(self) -> None:
         """Schedule a call of ``step`` after pending I/O and timers have run. Used when the last call took long."""
+        self._is_for_proposals = False
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._wait(ROUNDS)
@@ -66,6 +72,11 @@ class StepTimer:
         self._timer_s = max(due_s, self._clock.monotonic_s()) + TIMER_SLACK_S
         self._timer = self._loop.call_later(self._timer_s - self._clock.monotonic_s(), self._on_timer)
 
+    def wake_by(self, due_s: float) -> None:
+        """Like ``wake_at``, but keep an earlier deadline."""
+        if due_s < self._due_s:
+            self.wake_at(due_s)
+
     def stop(self) -> None:
         """Cancel all further calls of ``step``."""
         self._is_stopped = True
@@ -77,7 +88,7 @@ class StepTimer:
             self._timer = None
 
     def _on_timer(self) -> None:
-        self._timer = None
+        self._timer, self._is_for_proposals = None, False
         # A step that is already scheduled covers this timer.
         if self._is_step_due:
             return
@@ -91,8 +102,9 @@ class StepTimer:
         self._is_step_due = False
         if self._is_stopped:
             return
-        late_s = max(0.0, self._clock.monotonic_s() - self._timer_s)
+        now_s = self._clock.monotonic_s()
+        late_s = max(0.0, now_s - self._timer_s)
         if late_s > TIMER_SLACK_S:
             # Report the lateness only once. The step sets a new timer when it ends.
             self._disarm()
-        self._do_step(late_s)
+        self._do_step(late_s, self._is_for_proposals and now_s < min(self._due_s, self._timer_s))

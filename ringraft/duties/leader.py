@@ -170,7 +170,8 @@ class Duties:
         """
         if self._is_leading:
             for event in applied.events:
-                _log_service_change(event)
+                if event.type in ("NODE_OUT_OF_SERVICE", "NODE_IN_SERVICE"):
+                    _log_service_change(event)
             due = zip(self._replica.machine.next_due(), self._armed_for, strict=True)
             if any(now is not None and (before is None or now < before) for now, before in due):
                 self._rearm.set()
@@ -293,7 +294,7 @@ def _log_service_change(event: Event) -> None:
     if event.type == "NODE_OUT_OF_SERVICE":
         message = "a worker is out of service action=out_of_service node=%s work_type=%s pause_s=%d reason=%r"
         log.warning(message, *(event.data[name] for name in ("node_id", "work_type", "pause_s", "reason")))
-    elif event.type == "NODE_IN_SERVICE":
+    else:
         message = "a worker is back in service action=in_service node=%s work_type=%s"
         log.info(message, event.data["node_id"], event.data["work_type"])
 

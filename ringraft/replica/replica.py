@@ -162,6 +162,11 @@ class Replica:
         """The voter configuration as of the last applied entry."""
         return self.machine.voter_table
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a request waits for a log index."""
+        return bool(self._indexes)
+
     def apply(self, index: int, entry: Entry) -> Applied:
         """Apply one entry and notify the listeners and waiters."""
         machine = self.machine
@@ -170,8 +175,10 @@ class Replica:
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
         self._notify_archive(index, applied)
-        self._wake_final(applied)
-        self._wake_index(index)
+        if self._finals:
+            self._wake_final(applied)
+        if self._indexes:
+            self._wake_index(index)
         if self._waiting_claims.any:
             self._waiting_claims.applied(machine, applied, timers_fired=may_ready)
         for listener in self._listeners:
@@ -347,8 +354,6 @@ class Replica:
                 self._archive.reopened(index, event.data["work_id"])
 
     def _wake_final(self, applied: Applied) -> None:
-        if not self._finals:
-            return
         for event in applied.events:
             if event.type in ENDING_EVENTS:
                 _resolve(self._finals.pop(event.data["work_id"].lower(), ()))

@@ -148,6 +148,7 @@ class Notes:
         self.notes: list[str] = []
         self.entries: list[tuple[int, Entry]] = []
         self.restored = self.given_up = 0
+        self.is_awaited = False
 
     @property
     def generation(self) -> int:

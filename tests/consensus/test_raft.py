@@ -7,8 +7,9 @@ import pytest
 
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, Role, Unavailable
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.leader import APPEND_BYTES_IN_FLIGHT_MAX, APPEND_BYTES_MAX
+from ringraft.consensus.core.leader import APPEND_BYTES_IN_FLIGHT_MAX, APPEND_BYTES_MAX, COMMIT_NOTICE_S
 from ringraft.consensus.core.messages import Append, Appended, Message, RequestVote, Vote
+from ringraft.consensus.node import APPLY_EVERY_S
 from ringraft.state.commands import Begin
 from ringraft.state.model import Done, Rejected
 from tests.consensus.raft_kit import cluster, note, run
@@ -603,6 +604,26 @@ def test_the_same_seed_gives_the_same_history() -> None:
 
 
 @virtual
+async def test_a_busy_follower_applies_entries_together_unless_a_request_waits_for_them() -> None:
+    async with cluster(3) as c:
+        await c.write("first")
+        await c.converged()
+        leader = await c.leader()
+        c.network.delay_ms = (0.5, 0.5)
+        awaited, other = (state for name, state in c.states.items() if name != leader)
+        awaited.is_awaited = True
+        lags = []
+        for number in range(2, 100):
+            await c.consensus[leader].propose(note(f"w{number}"), deadline_s=5)
+            lags.append((number - len(awaited.notes), number - len(other.notes)))
+        assert max(lag for lag, _ in lags) == 1
+        # An entry takes a millisecond here.
+        assert 10 < max(lag for _, lag in lags) <= APPLY_EVERY_S * 1000 + 2
+        await advance(COMMIT_NOTICE_S + 0.002)
+        assert len(other.notes) == len(awaited.notes) == 99
+
+
+@virtual
 async def test_idle_heartbeat_causes_no_step_on_followers() -> None:
     async with cluster(5) as c:
         await c.write("a")
@@ -611,7 +632,7 @@ async def test_idle_heartbeat_causes_no_step_on_followers() -> None:
         steps: Counter[str] = Counter()
         for name, node in c.nodes.items():
             step = node._timer._do_step
-            node._timer._do_step = lambda late_s, name=name, step=step: (steps.update([name]), step(late_s))  # type: ignore[misc]
+            node._timer._do_step = lambda *why, name=name, step=step: (steps.update([name]), step(*why))  # type: ignore[misc]
         await advance(3.0)
         heartbeats = 3000 / c.config.heartbeat_ms
         assert steps.pop(leader) <= heartbeats + 2, "one step per heartbeat, none per response"

@@ -121,7 +121,7 @@ class Followers:
         progress.round = max(progress.round, answer.round)
         was_probe = progress.mode is Mode.PROBE
         progress.answered(answer, self._wal)
-        if was_probe or progress.mode is not Mode.STREAM or progress.next_index <= self._leader.last_index():
+        if was_probe or progress.mode is not Mode.STREAM or progress.next_index <= self._wal.last_index:
             self._send_to(peer_id, heartbeat=False)
 
     def installed(self, peer_id: str, index: int) -> None:
@@ -136,7 +136,7 @@ class Followers:
     def note_commit(self, now_s: float) -> None:
         """Schedule a message with the current commit index if a follower has not been sent that index yet."""
         if self.notice_s > now_s + COMMIT_NOTICE_S:
-            sent_index = min((p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM), default=math.inf)
+            sent_index = min([p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM], default=math.inf)
             if self._leader.commit_index() > sent_index:
                 self.notice_s = now_s + COMMIT_NOTICE_S
 
@@ -152,12 +152,12 @@ class Followers:
         leader, progress = self._leader, self.progress[peer_id]
         if not leader.is_linked(peer_id):
             return
-        if progress.mode is not Mode.SNAPSHOT and progress.next_index <= leader.first_index():
-            if self._host.send_snapshot(peer_id):
-                progress.mode = Mode.SNAPSHOT
-        if progress.mode is Mode.SNAPSHOT or progress.next_index <= leader.first_index():
+        is_compacted, last_index = progress.next_index <= self._wal.first_index, self._wal.last_index
+        if is_compacted and progress.mode is not Mode.SNAPSHOT and self._host.send_snapshot(peer_id):
+            progress.mode = Mode.SNAPSHOT
+        if is_compacted or progress.mode is Mode.SNAPSHOT:
             if heartbeat:
-                self._send_entries(peer_id, progress, leader.last_index() + 1, limit=0)
+                self._send_entries(peer_id, progress, last_index + 1, limit=0)
             return
         if progress.mode is Mode.PROBE:
             if heartbeat or not progress.is_asked:
@@ -165,7 +165,7 @@ class Followers:
                 self._send_entries(peer_id, progress, progress.next_index, limit=0)
             return
         sent = False
-        while progress.next_index <= leader.last_index() and progress.bytes_in_flight < APPEND_BYTES_IN_FLIGHT_MAX:
+        while progress.next_index <= last_index and progress.bytes_in_flight < APPEND_BYTES_IN_FLIGHT_MAX:
             progress.next_index += self._send_entries(peer_id, progress, progress.next_index, limit=APPEND_BYTES_MAX)
             sent = True
         if not sent and (heartbeat or progress.commit_sent < min(leader.commit_index(), progress.next_index - 1)):
@@ -174,10 +174,10 @@ class Followers:
     def _send_entries(self, peer_id: str, progress: Progress, next_index: int, *, limit: int) -> int:
         """Send entries from ``next_index`` on, up to ``limit`` bytes. Returns the number sent."""
         term, commit_index = self._leader.term(), self._leader.commit_index()
-        first = self._leader.first_index()
+        first = self._wal.first_index
         count = 0
         if limit:
-            size, position, length = 0, next_index - first, len(self._wal)
+            size, position, length = 0, next_index - first, self._wal.last_index + 1 - first
             while position + count < length:
                 size += len(self._wal[position + count][0]) + ENTRY_OVERHEAD_BYTES
                 if count and size > limit:
@@ -189,7 +189,7 @@ class Followers:
         if frame is None:
             position = next_index - first
             records: list[LogRecord] = self._wal[position : position + count]
-            entries = tuple((entry_term, command) for command, _, entry_term in records)
+            entries = tuple([(entry_term, command) for command, _, entry_term in records])
             prev_term = self._wal[position - 1][2]
             frame = encode(Append(term, next_index - 1, prev_term, commit_index, entries, self.round))
             self._frames[key] = frame

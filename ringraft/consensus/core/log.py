@@ -23,6 +23,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Any
 
 from pysyncobj.node import Node
@@ -66,6 +67,7 @@ CHANGE = b"\x10"
 APPLY_SLICE_MS = 10
 """The longest that applying entries may block the event loop."""
 APPLY_CHUNK = 32
+MATCH_INDEX = attrgetter("match_index")
 
 SLOT_FRACTION = 0.25
 """The fraction of a voter's slot in the election timeout range from which its timeout is drawn.
@@ -233,9 +235,9 @@ class RaftLog(BareSyncObj):
             if self._election.time_out():
                 self._SyncObj__transferInProgress = False  # let heartbeats reset the election timer again
         self._election.answer_refused()
+        if self.is_leader():
+            self._count()
         if self._is_tick_due(now):
-            if self.is_leader():
-                self._count()
             self._onTick(0)
         elif self.is_behind():
             self._SyncObj__applyLogEntries()
@@ -248,7 +250,8 @@ class RaftLog(BareSyncObj):
         if now - self._SyncObj__startTime > self._SyncObj__numOneSecondDumps:
             return True
         if self.is_leader():
-            return self.may_commit() or self._SyncObj__newAppendEntriesTime <= now or not self.has_quorum()
+            may_commit = self._quorum_index > self.commit_index()
+            return may_commit or self._SyncObj__newAppendEntriesTime <= now or not self.has_quorum()
         return bool(self._SyncObj__raftElectionDeadline <= now)
 
     def apply_some(self) -> None:
@@ -327,9 +330,9 @@ class RaftLog(BareSyncObj):
     def append(self, command: bytes) -> int:
         """Append a command on the leader and return its index. ``replicate`` sends it."""
         assert self.is_leader(), "only the leader may append entries"
-        index = self.last_index() + 1
-        self._wal.add(command, index, self.term())
-        self.note_changes([(command, index, self.term())])
+        record = command, (index := self._wal.last_index + 1), self.term()
+        self._wal.add(*record)
+        self.note_changes([record])
         return index
 
     def begin_round(self) -> int:
@@ -448,7 +451,7 @@ class RaftLog(BareSyncObj):
         if answer.term > self.term():
             self.step_down(answer.term)
             return True
-        progress = self.progress.get(node.id)
+        progress = self._followers.progress.get(node.id)
         if answer.term < self.term() or not self.is_leader() or progress is None:
             return False
         heard_s, asked = progress.last_contact_s, answer.round > progress.round
@@ -465,20 +468,20 @@ class RaftLog(BareSyncObj):
     def contact(self, peer_id: str) -> None:
         """Record a response from a follower in the current term."""
         now = self._clock.monotonic_s()
-        if peer_id in self.progress:
-            self.progress[peer_id].last_contact_s = now
+        if (progress := self._followers.progress.get(peer_id)) is not None:
+            progress.last_contact_s = now
             if self._configuration.counts(peer_id):
                 self._SyncObj__lastResponseTime[self._nodes[peer_id]] = now
 
     def may_commit(self) -> bool:
         """Whether this node is the leader and a majority has entries beyond the commit index."""
         committed = self.commit_index()
-        if committed >= self.last_index() or not self.is_leader() or not self._followers.may_exceed(committed):
+        if committed >= self._wal.last_index or not self.is_leader() or not self._followers.may_exceed(committed):
             return False
         return self._majority_index() > committed
 
     def _majority_index(self) -> int:
-        return self._followers.majority_value(self.durable_index(), lambda progress: progress.match_index)
+        return self._followers.majority_value(self.durable_index(), MATCH_INDEX)
 
     def _count(self) -> None:
         """Let the library commit exactly the entries that a majority of voters has synced.

@@ -7,9 +7,10 @@ wrong kind, field count, type or range raises ``WireError``, and the connection 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgpack
+import msgspec
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 """The largest WebSocket message accepted from a peer: twice the largest log entry."""
@@ -226,7 +227,18 @@ _FIELD_TYPES: tuple[tuple[type, ...], ...] = (
     (int,),
     (int, int, int, int, int, list),
 )
-_pack: Callable[[Any], bytes] = msgpack.Packer().pack
+_pack: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
+
+_Number = Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX)]
+_Entries = tuple[tuple[_Number, Annotated[bytes, msgspec.Meta(min_length=1)]], ...]
+_FREQUENT: dict[bytes, tuple[Any, Callable[[bytes], tuple[Any, ...]]]] = {
+    bytes([_NUMBERS[kind]]): (kind, msgspec.msgpack.Decoder(fields).decode)
+    for kind, fields in (
+        (Append, tuple[int, _Number, _Number, _Number, _Number, _Entries, _Number]),
+        (Appended, tuple[int, _Number, _Number, bool, _Number, _Number, _Number]),
+    )
+}
+"""Decoders in C for the two messages of every write, by the byte of their kind. They check what ``_message`` does."""
 
 
 def encode(message: Message) -> bytes:
@@ -240,6 +252,13 @@ def can_be_overtaken(frame: bytes) -> bool:
 
 def decode_all(data: bytes) -> list[Message]:
     """Decode every message in ``data``. Raises WireError if any is invalid."""
+    # An array of up to 15 fields has a header of one byte.
+    if (frequent := _FREQUENT.get(data[1:2])) is not None:
+        kind, decode = frequent
+        try:
+            return [kind._make(decode(data)[1:])]
+        except msgspec.DecodeError:
+            return _decode_many(data)
     try:
         return [_message(msgpack.unpackb(data, max_ext_len=0))]
     except (ValueError, msgpack.UnpackException, RecursionError):

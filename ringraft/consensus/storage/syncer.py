@@ -6,7 +6,6 @@ One sync runs at a time, and starts as soon as there are changes. Changes made d
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from concurrent.futures import Executor
 from queue import SimpleQueue
@@ -74,9 +73,10 @@ class SingleThreadExecutor(Executor):
         self._notify(future, future.set_exception, error)
 
     def _notify(self, future: asyncio.Future[Any], end: Callable[[Any], None], value: Any) -> None:
-        # If the loop is closed, nothing is waiting for the result.
-        with contextlib.suppress(RuntimeError):
+        try:
             self._loop.call_soon_threadsafe(lambda: None if future.done() else end(value))
+        except RuntimeError:
+            return  # The loop is closed, so nothing is waiting for the result.
 
 
 class Syncer:

@@ -103,7 +103,9 @@ class WriteAheadLog:
         self._directory = directory
         self._disk = disk
         self._writer = SegmentWriter(directory, disk, segment_bytes, found)
-        self._first = found.first_index
+        self.first_index = found.first_index
+        self.last_index = found.last_index
+        """The index of the last entry, or ``first_index`` - 1 if there are none."""
         self._entries = found.entries
         self._vote = found.vote or Vote(0, None)
         self._commit_index = found.commit_index
@@ -118,9 +120,12 @@ class WriteAheadLog:
         # Shared between the event loop and the sync thread. This lock is held only briefly.
         self._state = Lock()
         self._queue: list[QueuedWrite] = []
-        self._written = 0
-        self._synced = 0
-        self._synced_index = 0
+        self.written = 0
+        """The number of changes queued since the log was opened."""
+        self.synced = 0
+        """The number of queued changes that are durable. It follows ``written``."""
+        self.synced_index = 0
+        """The index up to which entries are durable."""
         self._sync_bound = UNBOUNDED
         """The lowest index to which the log was truncated since the running sync began."""
         self._is_mark_due = self._is_mark_sync_due = self._is_change_due = False
@@ -146,7 +151,7 @@ class WriteAheadLog:
         wal = cls(directory, disk, segment_bytes, found)
         alignment = wal._check_snapshot(found, snapshot)
         wal._repair(found)
-        wal._synced_index = wal.last_index
+        wal.synced_index = wal.last_index
         if alignment is Alignment.RESET:
             assert snapshot is not None
             wal._reset(snapshot)
@@ -155,7 +160,7 @@ class WriteAheadLog:
             assert snapshot is not None
             wal._forget_before(snapshot.index - 1)
             wal._commit_index = max(wal._commit_index, snapshot.index)
-            wal._retained_from = wal._first
+            wal._retained_from = wal.first_index
         if wal._commit_index > wal.last_index:
             logger.warning(
                 "commit index is beyond the end of the log action=journal_commit_clamped commit=%d last=%d",
@@ -166,7 +171,7 @@ class WriteAheadLog:
         logger.info(
             "write-ahead log opened action=journal_open directory=%s first=%d last=%d term=%d bytes=%d",
             directory,
-            wal._first,
+            wal.first_index,
             wal.last_index,
             wal._vote.term,
             wal.log_bytes,
@@ -188,23 +193,13 @@ class WriteAheadLog:
         return self._entries[item]
 
     @property
-    def first_index(self) -> int:
-        """The index of the first entry."""
-        return self._first
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry, or ``first_index`` - 1 if there are none."""
-        return self._first + len(self._entries) - 1
-
-    @property
     def log_bytes(self) -> int:
         """The total size of the segments on disk."""
         return self._writer.size
 
     def entry(self, index: int) -> LogEntry | None:
         """The entry at ``index``, or None if the log does not contain it."""
-        position = index - self._first
+        position = index - self.first_index
         return self._entries[position] if 0 <= position < len(self._entries) else None
 
     # Writing
@@ -217,11 +212,12 @@ class WriteAheadLog:
             f"entry {idx} has term {term}, which is after the current term {self._vote.term}"
         )
         self._entries.append((command, idx, term))
+        self.last_index = idx
         self._enqueue(Record(Kind.ENTRY, idx, term, command))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Delete the entries from position ``entryFrom`` on, because they conflict with the leader's."""
-        index = self._first + entryFrom - 1
+        index = self.first_index + entryFrom - 1
         if index >= self.last_index:
             return
         assert index >= self._commit_index, (
@@ -230,11 +226,12 @@ class WriteAheadLog:
         self._writer.refuse_if_failed()
         logger.info("write-ahead log truncated action=journal_truncate last=%d was=%d", index, self.last_index)
         del self._entries[entryFrom:]
+        self.last_index = index
         self._enqueue(Record(Kind.TRUNCATE, index, 0, b""), ends_at=index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Drop the entries before position ``entryTo``, which a durable snapshot covers."""
-        self._compact(self._first + entryTo)
+        self._compact(self.first_index + entryTo)
 
     def compact_to(self, index: int) -> list[LogEntry]:
         """Compact the log for a durable snapshot at ``index``, and return the dropped entries.
@@ -247,7 +244,7 @@ class WriteAheadLog:
     def _compact(self, keep: int) -> list[LogEntry]:
         assert keep <= self._commit_index, f"entry {keep} is ahead of the commit index {self._commit_index}"
         self._writer.refuse_if_failed()
-        if keep <= self._first:
+        if keep <= self.first_index:
             return []
         # Keep one more entry than last time. A snapshot needs the entry before its last one on disk.
         self._enqueue(Drop(self._retained_from - 1))
@@ -261,9 +258,9 @@ class WriteAheadLog:
             f"the snapshot's term {base.term} is after the current term {self._vote.term}"
         )
         self._writer.refuse_if_failed()
-        if base.index - 1 <= self._first and self._entries and self._commit_index >= base.index:
+        if base.index - 1 <= self.first_index and self._entries and self._commit_index >= base.index:
             return True
-        alignment = align(self._directory, self._first, self._entries, self._commit_index, base)
+        alignment = align(self._directory, self.first_index, self._entries, self._commit_index, base)
         if alignment is Alignment.KEEP:
             self._commit_index = max(self._commit_index, base.index)
             self.compact_to(base.index)
@@ -288,7 +285,7 @@ class WriteAheadLog:
         )
         with self._state:
             self._vote = vote
-            self._written += 1
+            self.written += 1
 
     def getCurrentTerm(self) -> int:
         return self._vote.term
@@ -313,13 +310,13 @@ class WriteAheadLog:
         if self._mark() != self._marked:
             with self._state:
                 self._is_mark_due = True
-                self._written += 1
+                self.written += 1
 
     def persist_commit_index(self) -> None:
         """Make the commit index durable with the next sync, so that a restart applies at least that many entries."""
         with self._state:
             self._is_mark_due = self._is_mark_sync_due = True
-            self._written += 1
+            self.written += 1
 
     def persist_change_commit(self, commit_index: int) -> None:
         """Store the commit index of a membership change atomically with the next sync.
@@ -329,7 +326,7 @@ class WriteAheadLog:
         self.setRaftCommitIndex(commit_index)
         with self._state:
             self._is_change_due = True
-            self._written += 1
+            self.written += 1
 
     # The vote floor
 
@@ -358,24 +355,9 @@ class WriteAheadLog:
         self._floor = None
         with self._state:
             self._is_floor_removal_due = True
-            self._written += 1
+            self.written += 1
 
     # Syncing
-
-    @property
-    def written(self) -> int:
-        """The number of changes queued since the log was opened."""
-        return self._written
-
-    @property
-    def synced(self) -> int:
-        """The number of queued changes that are durable. It follows ``written``."""
-        return self._synced
-
-    @property
-    def synced_index(self) -> int:
-        """The index up to which entries are durable."""
-        return self._synced_index
 
     @property
     def is_vote_durable(self) -> bool:
@@ -390,7 +372,7 @@ class WriteAheadLog:
         with self._sync_lock:
             self._writer.refuse_if_failed()
             with self._state:
-                written, is_mark_due, is_mark_sync_due = self._written, self._is_mark_due, self._is_mark_sync_due
+                written, is_mark_due, is_mark_sync_due = self.written, self._is_mark_due, self._is_mark_sync_due
                 is_change_due = self._is_change_due
                 self._is_mark_due = self._is_mark_sync_due = self._is_change_due = False
                 is_floor_removal_due, self._is_floor_removal_due = self._is_floor_removal_due, False
@@ -398,8 +380,8 @@ class WriteAheadLog:
             self._writer.sync()
             self._write_high_water()
             with self._state:
-                self._synced = written
-                self._synced_index = max(self._synced_index, min(self._writer.last_index, self._sync_bound))
+                self.synced = written
+                self.synced_index = max(self.synced_index, min(self._writer.last_index, self._sync_bound))
             if is_change_due:
                 with self._writer.failing(self._directory, "writing the commit index"):
                     write_committed(self._disk, self._directory, self._mark())
@@ -440,12 +422,12 @@ class WriteAheadLog:
         """Queue a write. For a truncation, ``ends_at`` is the new last index, beyond which nothing is synced."""
         with self._state:
             self._queue.append(write)
-            self._written += 1
-            self._synced_index = min(self._synced_index, ends_at)
+            self.written += 1
+            self.synced_index = min(self.synced_index, ends_at)
             self._sync_bound = min(self._sync_bound, ends_at)
 
     def _mark(self) -> Mark:
-        return Mark(min(self._commit_index, self._synced_index), *self._writer.synced_place)
+        return Mark(min(self._commit_index, self.synced_index), *self._writer.synced_place)
 
     def _write_mark(self, *, with_sync: bool = False) -> None:
         mark = self._mark()
@@ -461,12 +443,15 @@ class WriteAheadLog:
 
     def _write_high_water(self) -> None:
         """Write the synced position to the ``highwater`` file, before any acknowledgement is sent."""
-        if self._writer.synced_place == self._high_water_place:
+        high_water = self._high_water()
+        if (place := high_water[2:]) == self._high_water_place:
             return
         assert self._high_water_file is not None
-        with self._writer.failing(self._directory, "writing the high-water mark"):
-            self._high_water_file.pwrite(encode_high_water(self._high_water()), 0)
-        self._high_water_place = self._writer.synced_place
+        try:
+            self._high_water_file.pwrite(encode_high_water(high_water), 0)
+        except OSError as error:
+            raise self._writer.failed(self._directory, "writing the high-water mark", error) from error
+        self._high_water_place = place
 
     def close(self) -> None:
         """Sync, unless the disk has failed, and close the files."""
@@ -539,19 +524,19 @@ class WriteAheadLog:
             "write-ahead log restarts at a snapshot action=journal_reset snapshot=%d term=%d was_first=%d was_last=%d",
             base.index,
             base.term,
-            self._first,
+            self.first_index,
             self.last_index,
         )
         entries = [(PLACEHOLDER, base.index - 1, base.prev_term), (base.command, base.index, base.term)]
-        self._entries = list(entries)
-        self._first = self._retained_from = base.index - 1
+        self._entries, self.last_index = list(entries), base.index
+        self.first_index = self._retained_from = base.index - 1
         self._enqueue(Reset(entries), ends_at=base.index - 2)
         self._commit_index = max(self._commit_index, base.index)
 
     def _forget_before(self, index: int) -> list[LogEntry]:
         """Drop the entries below ``index`` from memory and return them."""
-        count = max(0, index - self._first)
+        count = max(0, index - self.first_index)
         dropped = self._entries[:count]
         del self._entries[:count]
-        self._first += count
+        self.first_index += count
         return dropped

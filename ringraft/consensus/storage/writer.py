@@ -7,7 +7,8 @@ for good, because the state of the disk is then unknown.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from ringraft.consensus.storage.disk import Disk, DiskFailed, DiskFile, create_durably
@@ -107,11 +108,13 @@ class SegmentWriter:
             return
         assert self._active is not None, "the log is closed"
         segment = self._segments[-1]
-        with self.failing(segment.path, "append"):
+        try:  # Not ``failing``, which costs several calls at every sync.
             if segment.size > self._reserved_to:
                 self._reserved_to = max(segment.size, min(self._segment_bytes, segment.size + RESERVE_BYTES))
                 self._active.reserve(self._reserved_to)
             self._active.pwrite(b"".join(self._unwritten), self._unwritten_from)
+        except OSError as error:
+            raise self.failed(segment.path, "append", error) from error
         self._unwritten.clear()
         self._unwritten_from = segment.size
 
@@ -122,8 +125,10 @@ class SegmentWriter:
         if self._synced_to == segment.size:
             return
         assert self._active is not None, "the log is closed"
-        with self.failing(segment.path, "sync"):
+        try:
             self._active.sync()
+        except OSError as error:
+            raise self.failed(segment.path, "sync", error) from error
         self._synced_to = segment.size
 
     def begin(self, base: int, entries: Sequence[LogEntry], *, reset: bool) -> None:
@@ -194,34 +199,21 @@ class SegmentWriter:
     def has_failed(self) -> bool:
         return self._failure is not None
 
-    def failing(self, path: Path, operation: str) -> _Failing:
-        """A context manager that turns an OSError into DiskFailed and makes this writer refuse further writes."""
-        return _Failing(self, path, operation)
+    @contextmanager
+    def failing(self, path: Path, operation: str) -> Iterator[None]:
+        """Turn an OSError into DiskFailed, as ``failed`` does."""
+        try:
+            yield
+        except OSError as error:
+            raise self.failed(path, operation, error) from error
 
     def _rotate(self) -> None:
         """Finish the newest segment and start the next."""
         self.begin(self.last_index + 1, [], reset=False)
 
-    def _failed(self, path: Path, operation: str, error: OSError) -> DiskFailed:
+    def failed(self, path: Path, operation: str, error: OSError) -> DiskFailed:
+        """Make this writer refuse further writes, and return the error to raise."""
         failure = DiskFailed(path, operation, error.strerror or str(error))
         if self._failure is None:
             self._failure = failure
         return failure
-
-
-class _Failing:
-    """Converts an OSError into DiskFailed and disables the writer."""
-
-    __slots__ = ("_operation", "_path", "_writer")
-
-    def __init__(self, writer: SegmentWriter, path: Path, operation: str) -> None:
-        self._writer = writer
-        self._path = path
-        self._operation = operation
-
-    def __enter__(self) -> None:
-        return None
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, OSError):
-            raise self._writer._failed(self._path, self._operation, error) from error

@@ -365,7 +365,8 @@ class PeerLinks:
             self._move(link, address)
             link.dial_now()
         try:
-            await self._receive(socket, peer_id)
+            # In this task, every message would resume all the coroutines of the HTTP server and its middleware.
+            await asyncio.create_task(self._receive(socket, peer_id), name=f"raft-receive-{peer_id}")
         finally:
             if self._counts(socket, peer_id):
                 del self._incoming[peer_id]
