@@ -362,7 +362,9 @@ class RaftNode:
                 self._timer.soon()
 
     def _is_apply_due(self) -> bool:
-        is_awaited = self.log.is_leader() or self._replicated.is_awaited or self._reads.is_applying
+        if self.log.is_leader() or self.log.has_pending_change():
+            return True
+        is_awaited = self._replicated.is_awaited or self._reads.is_applying
         return is_awaited or self._clock.monotonic_s() >= self._stepped_s + APPLY_EVERY_S
 
     def _step(self, late_s: float, is_for_proposals: bool) -> None:
