@@ -1,5 +1,6 @@
 """Loops on machines of different speeds, on virtual time, with the real state machine and planners."""
 
+import hashlib
 import random
 from collections import Counter
 from dataclasses import dataclass
@@ -60,7 +61,10 @@ class Machines(Run):
         return round((START_MS + whole_ms * factor) * self.machines[node][1])
 
     async def report(self, item):
+        """Models are named without the loop's random id, because their names choose the opponents of rating games."""
         body = await super().report(item)
+        if item["work_type"] == "training":
+            body["result"]["model"] = hashlib.sha256(item["work_id"].partition(".")[2].encode()).hexdigest()
         if item["work_type"] == "evaluation":
             wins = round(self.score * item["config"]["num_games"])
             body["result"] |= {"wins": wins, "losses": item["config"]["num_games"] - wins}
