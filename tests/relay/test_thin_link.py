@@ -54,7 +54,7 @@ async def test_inputs_and_results_arrive_under_one_lease_and_little_is_sent_twic
         (tmp_path / "code").mkdir()
         (tmp_path / "code" / "job.sh").write_text(f'split -n {FILES} given "$1/part-"')
         (tmp_path / "given").write_bytes(given := os.urandom(size_bytes))
-        words = ("run", "--id", "job", "--workdir", "code", "--input", "given", "--download", "got")
+        words = ("run", "--id", "job", "--workdir", "code", "--input", "given", "--download", "got", "--timeout", "60")
         run = cluster.start("client", "ringraft", *words, "--", "sh", "job.sh", "{out}", **OPERATOR)
         await cluster.break_after(DOWN, size_bytes // 2)
         await cluster.break_after(UP, size_bytes // 2)
