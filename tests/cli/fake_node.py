@@ -120,5 +120,5 @@ def status_data(**more: Any) -> dict[str, Any]:
         "backpressure": {"active": False, "items_max": 10},
     }  # fmt: skip
     cluster |= more.pop("status", {})
-    more = {"problems": [], "problems_total": len(more.get("problems", ()))} | more
+    more = {"pools": [], "problems": [], "problems_total": len(more.get("problems", ()))} | more
     return {"status": cluster, "voters": {}, "work": work | more.pop("work", {}), "peers": [], "events": [], **more}

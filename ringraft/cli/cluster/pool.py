@@ -211,31 +211,36 @@ commands.write("resume", Pools.resume, "Let a paused pool rent again.", "pool {n
 async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
     """Give a pool's machines back and remove it.
 
-    Running items get a minute to end, and then go back to the queue.
+    Running items get a minute to end, and then go back to the queue. Once the pool is gone, it prints the spend.
 
     \b
     Examples:
       ringraft pool remove cheap --wait
     """
     pools = Pools(target.client)
-    left = (await pools.get(name))["machines"]
+    before = await pools.get(name)
+    left, spend = before["machines"], before["spend"]
     done = await pools.remove(name, force=force)
     if waits and done["status"] == "removing":
-        await _wait_until_gone(pools, name, len(left))
+        spend = await _wait_until_gone(pools, name, len(left), spend)
         done["status"] = "removed"
     if force and left:
         echo_err(f"warning: delete at the provider: {', '.join(one['label'] for one in left)}")
     busy = f"is giving back {plural(len(left), 'machine')}; see ringraft pool show {name}"
-    render(done, f"pool {done['name']} {'is removed' if done['status'] == 'removed' else busy}")
+    gone = f"is removed; it has spent about {_money(spend)}" if spend else "is removed"
+    render({**done, "spend": spend}, f"pool {done['name']} {gone if done['status'] == 'removed' else busy}")
 
 
-async def _wait_until_gone(pools: Pools, name: str, total: int) -> None:
+async def _wait_until_gone(pools: Pools, name: str, total: int, spend: float) -> float:
+    """Return the spend at the last poll, because the cluster forgets it with the pool."""
     with count_bar("giving back") as progress:
         while True:
             try:
-                progress(max(0, total - (await pools.get(name))["machine_count"]), total)
+                found = await pools.get(name)
             except ApiError as error:
                 if error.code == "not_found":
-                    return
+                    return spend
                 raise
+            spend = found["spend"]
+            progress(max(0, total - found["machine_count"]), total)
             await asyncio.sleep(POLL_S)

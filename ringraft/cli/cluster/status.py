@@ -1,4 +1,4 @@
-"""``ringraft status``: collects the cluster's health, problems, voters, workers, queues and latest events."""
+"""``ringraft status``: collects the cluster's health, problems, voters, workers, pools, queues and latest events."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from ringraft.client.items import Items
 from ringraft.client.nodes import Nodes, Raft
 from ringraft.client.notifications import Notifications
 from ringraft.client.plans import Loops
+from ringraft.client.pools import Pools
 from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ For a voter that does not answer, the cluster's ``/status`` is shown.
 """
 LOOPS_READ = 10
 """The newest loops that ``--json`` lists. Those that have not ended are always listed."""
+POOL_FIELDS = ("name", "state", "machine_count", "price_per_hour", "spend", "budget")
 
 Answer = Mapping[str, Any]
 
@@ -69,14 +71,17 @@ async def collect(client: Client) -> dict[str, Any]:
         # Release 0.1 refuses the parameter.
         events = await Nodes(client).events()
     rows = cluster["voters"]
-    answers, healths = await asyncio.gather(
+    leader_url = cluster.get("url") if cluster["leader_id"] and cluster["has_quorum"] else None
+    answers, healths, pools = await asyncio.gather(
         asyncio.gather(*(_ask(client, row["url"], Raft, Raft.status, VOTER_S) for row in rows)),
         asyncio.gather(*(_ask(client, row["url"], Nodes, Nodes.health, VOTER_S) for row in rows)),
+        _ask(client, leader_url, Pools, Pools.all),
     )
     own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
     seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
     problems = await problems_of(client, cluster)
     return seen | {
+        "pools": [{name: one[name] for name in POOL_FIELDS} for one in pools or ()],
         "problems": problems["items"],
         "problems_total": problems["total"],
         "failed_checks": [

@@ -19,6 +19,7 @@ from ringraft.state.queue.decide.item import shortened
 CAUSE_CHARS_MAX = 320
 EVENTS_SHOWN = 5
 QUEUES_SHOWN = 8
+POOLS_SHOWN = 3
 PROBLEMS_SHOWN = 8
 NAMES_SHOWN = 3
 """The most node or GPU names in one table cell. The rest appear as "and N more"."""
@@ -91,6 +92,8 @@ def view(seen: Answer) -> RenderableType:
     ]
     if workers := list(workers_by_state(seen)):
         parts += ["", Table(("WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
+    if seen["pools"]:
+        parts += ["", Table(("POOL", "!STATE", "MACHINES#", "PER HOUR#", "SPEND#", "BUDGET#"), pools(seen["pools"]))]
     parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
@@ -154,6 +157,21 @@ def gpus(seen: Answer) -> Iterator[str]:
 def _gpu_reports(peer: Answer) -> list[Answer]:
     """A node's report on each of its GPUs. An older release sends only their names."""
     return [gpu for gpu in peer.get("gpus") or () if isinstance(gpu, dict)]
+
+
+def pools(found: Sequence[Answer]) -> Iterator[tuple[Any, ...]]:
+    """A row for each pool, the most expensive per hour first."""
+    from ringraft.pools.document import dollars
+
+    def sums(some: Sequence[Answer]) -> tuple[Any, ...]:
+        count, price, spend = (sum(one[name] for one in some) for name in ("machine_count", "price_per_hour", "spend"))
+        return count, dollars(price), dollars(spend)
+
+    ordered = sorted(found, key=lambda one: (-one["price_per_hour"], one["name"]))
+    for one in ordered[:POOLS_SHOWN]:
+        yield one["name"], one["state"], *sums([one]), None if one["budget"] is None else dollars(one["budget"])
+    if rest := ordered[POOLS_SHOWN:]:
+        yield plural(len(rest), "more pool"), None, *sums(rest), None
 
 
 def queues(work: Answer) -> Iterator[tuple[Any, ...]]:

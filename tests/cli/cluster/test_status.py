@@ -68,6 +68,16 @@ def test_gpu_load_temperature_and_errors_are_shown() -> None:
     assert "GPUs:" not in screen(status_data(peers=[peer("w1")]), terminal=False)
 
 
+def test_pools_show_their_cost_and_the_cheapest_share_a_row() -> None:
+    pools = [
+        {"name": f"p{n}", "state": "active", "machine_count": n, "price_per_hour": n / 4, "spend": n, "budget": 10}
+        for n in range(1, 6)
+    ]
+    rows = [" ".join(line.split()) for line in screen(status_data(pools=pools), terminal=False).splitlines()]
+    assert "p5 active 5 $1.25 $5.00 $10.00" in rows and "2 more pools - 3 $0.75 $3.00 -" in rows
+    assert "POOL" not in screen(status_data(), terminal=False)
+
+
 def test_colour_is_for_terminals_only() -> None:
     assert not ANSI.search(screen(status_data(), terminal=False))
     assert ANSI.search(screen(status_data(), terminal=True))
