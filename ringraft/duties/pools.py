@@ -573,13 +573,15 @@ class Pools(Duty):
                 verdict = growth.starting_verdict(len(starting))
             if verdict is None or verdict.code not in status.WAITS:
                 continue
-            detail = f"pool {name} waits: {verdict.detail}"
+            is_about_pool = verdict.code in ("starting", "backing_off") and verdict.detail.startswith("it ")
+            said = verdict.detail.removeprefix("it ") if is_about_pool else f"waits: {verdict.detail}"
+            detail = f"pool {name} {said}"
             if verdict.code == "no_offer" or watch.poll.error is not None:
                 detail += f"; it searches again in {_seconds(self._search_wait_ms(term, record, is_vain=True))}"
             elif verdict.code in ("queued", "starting"):
                 notes = self.notes(record)
                 detail += next((f" ({one}: {notes[one]})" for one in starting if notes.get(one)), "")
-                detail += f"; the last try failed: {record.error}" if record.error else ""
+                detail += f"; an earlier try failed ({record.error})" if record.error else ""
             yield PoolProblem(name, status.WAITING, False, detail, f"see ringraft pool show {name}")
 
     def _provider_problems(self, term: _Term, record: PoolRecord) -> Iterator[PoolProblem]:

@@ -224,7 +224,7 @@ class _Round:
         before = self._seen.listings[-2].entry_of(machine) if len(self._seen.listings) > 1 else None
         if before is None or before.phase is not entry.phase:
             return None
-        why = f"it has stopped: {entry.detail or 'the provider gives no reason'}"
+        why = f"the machine has stopped: {entry.detail or 'the provider gives no reason'}"
         if entry.phase is Phase.SILENT and self._is_overdue((node or machine).changed_wall_ms, SILENT_MS):
             return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX)
         if entry.phase is not Phase.STOPPED:

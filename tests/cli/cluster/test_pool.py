@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import closing
 
 from chaos.providers.server import stand_in
@@ -37,8 +38,12 @@ def test_an_item_brings_a_machine_and_removing_the_pool_gives_it_back(tmp_path):
         shown = cluster.cli("pool", "show", "cheap").stdout
         assert "it waits for 1 starting machine" in shown and str(rental.id) in shown
         assert "1 of 2" in cluster.cli("pool", "list").stdout
+        assert re.search(
+            r"^cheap +active +1 +\$0\.3\d* +\$[\d.]+ +\$5\.00$", cluster.cli("status").stdout, re.MULTILINE
+        )
+        assert "pool cheap waits for 1 starting machine" in str(cluster.get("n1", "/problems").ok())
 
-        cluster.cli("pool", "remove", "cheap", "--wait")
+        assert "is removed; it has spent about $0." in cluster.cli("pool", "remove", "cheap", "--wait").stderr
         assert not provider.market.rentals and len(provider.market.history) == 1
         key = provider.market.key.encode()
         assert not [one for one in (tmp_path / "cluster").rglob("*") if one.is_file() and key in one.read_bytes()]
