@@ -115,7 +115,7 @@ class CmaesRuns(Plans["training.SearchRow", "training.Search"]):
 
 
 class Loops(Plans["training.LoopRow", "training.Loop"]):
-    """Self-play, training and evaluation in a loop. A loop's name can stand for its id."""
+    """Self-play, training and evaluation in a loop. A loop's name or game can stand for its id."""
 
     kind = "loop"
 

@@ -44,7 +44,7 @@ from ringraft.worker.task import ArgumentError
 KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
 FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
-NAMED = {"id": Field(ID, "The loop's id or the start of it, or its experiment's name.", required=True)}
+NAMED = {"id": Field(ID, "The loop's id or the start of it, or the name of its experiment or game.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
@@ -209,22 +209,33 @@ def _key_of(config: Mapping[str, Any]) -> str:
 
 
 def _id_of(tables: Tables, given: str) -> str:
-    """The loop that an id, its start or an experiment's name stands for. Raises Problem if it is ambiguous.
+    """The loop that an id, its start or a name stands for. Raises Problem if it is ambiguous.
 
-    A name stands for its unfinished loop, or else its newest.
+    The name of an experiment, or else of a game, stands for its unfinished loop, or else its newest.
     """
     given = given.lower()
     if given in tables.loops:
         return given
     records = sorted(tables.loops.values(), key=lambda one: (one.created_wall_ms, one.loop_id))
     named = [one for one in records if one.experiment.lower() == given]
-    found = [one for one in named if not one.has_ended] or list({one.key: one for one in named}.values())
+    found = _current(named)
     if not named and len(digits := given.removeprefix(LOOP_PREFIX)) >= plans.PREFIX_DIGITS_MIN:
         found = [one for one in records if one.loop_id.startswith(LOOP_PREFIX + digits)]
+    found = found or _current([one for one in records if given in _game_names(one)])
     if len(found) > 1:
-        ids = ", ".join(f"{one.loop_id} ({one.class_key})" for one in found[-plans.IDS_SHOWN :])
+        ids = ", ".join(f"{one.loop_id} ({one.key})" for one in found[-plans.IDS_SHOWN :])
         raise Problem("not_found", f"{given} stands for {len(found)} loops; give a whole id: {ids}")
     return found[0].loop_id if found else given
+
+
+def _current(records: list[LoopRecord]) -> list[LoopRecord]:
+    """The unfinished loops, or else the last one of each variant and experiment."""
+    return [one for one in records if not one.has_ended] or list({one.key: one for one in records}.values())
+
+
+def _game_names(record: LoopRecord) -> tuple[str, str]:
+    """The names of a loop's game and variant."""
+    return str(settings_of(record).get("board_type", record.class_key)).lower(), record.class_key.lower()
 
 
 def _order(call: Call, name: str, config: Body) -> EndlessOrder:

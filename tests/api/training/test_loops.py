@@ -86,6 +86,21 @@ async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
         assert second in problem["detail"] and third in problem["detail"] and first not in problem["detail"]
 
 
+async def test_a_game_stands_for_its_only_unfinished_loop(api):
+    async def act(action, name):
+        return (await api.post(f"/loop/{action}", {"id": name}))[1]
+
+    plain = await start(api, board_type="hex5", endless=True)
+    await start(api, board_type="hex8", endless=True)
+    assert (await act("pause", "hex5"))["id"] == (await act("resume", "hex5_2p"))["id"] == plain
+    assert (await api.post("/loop/set", {"id": "hex5", "num_games": 5}))[1]["id"] == plain
+    wide = await start(api, **ENDLESS)
+    refusal = (await act("cancel", "hex5"))["detail"]
+    assert f"{plain} (hex5_2p)" in refusal and f"{wide} (hex5_2p:wide)" in refusal
+    assert (await act("cancel", "wide"))["id"] == wide
+    assert (await api.get("/loop/status?id=hex5&consistency=linearizable"))[1]["id"] == plain
+
+
 async def test_a_failed_loop_is_listed_however_many_newer_loops_there_are(api, cluster):
     failed = await start(api, **ENDLESS)
     for _ in range(20):
