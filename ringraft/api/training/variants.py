@@ -50,8 +50,16 @@ def used_key(tables: Tables, given: str) -> str:
     """Like ``model_key``, for a variant or an experiment that has games or models. Raises Problem."""
     key = model_key(tables, given)
     if not is_used(tables, key):
-        prefix = key.partition(SEPARATOR)[0] + SEPARATOR
-        others = sorted(one for one in {*tables.configs, *tables.lineages, *tables.datasets} if one.startswith(prefix))
-        hint = f"; its game has the experiments {', '.join(others[:NAMES_SHOWN])}" if others else ""
-        raise Problem("not_found", f"{key} has no games or models{hint}")
+        raise Problem("not_found", f"{key} has no games or models{_alternatives(tables, key)}")
     return key
+
+
+def _alternatives(tables: Tables, key: str) -> str:
+    """The end of an error that says what the variant of an unused key has instead."""
+    variant, _, experiment = key.partition(SEPARATOR)
+    used = {*tables.configs, *tables.lineages, *tables.datasets}
+    others = sorted(one for one in used if one.startswith(variant + SEPARATOR))
+    hint = "; its game has no experiments" if experiment else ""
+    if others:
+        hint = f"; its game has the experiments {', '.join(others[:NAMES_SHOWN])}"
+    return hint + ("; leave out the name for the training that has none" if variant in used else "")

@@ -200,7 +200,8 @@ async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):
         assert await ok(developer.post("/models/toy/rollback", body)) == dry | {"dry_run": False}
     assert [one.action for one in run.tables.audit.values() if one.by == "developer"] == ["POST /models/toy/rollback"]
     assert (await run.get("/models/toy"))["rollbacks"][0]["by"] == "developer"
-    assert (await run.api.post("/models/toy:other/rollback", body))[0] == 404
+    status, problem, _ = await run.api.post("/models/toy:other/rollback", body)
+    assert status == 404 and "has no experiments; leave out the name" in problem["detail"]
 
 
 async def test_the_verdict_leaves_an_abandoned_branch_out(run):
