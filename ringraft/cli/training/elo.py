@@ -6,10 +6,11 @@ from typing import Any
 
 import click
 
+from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, print_fields, printed, render
-from ringraft.cli.support.request import Answer, Cell, Commands, Rows
+from ringraft.cli.support.request import Answer, Cell, Commands, Method, Rows
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments
 from ringraft.cli.training.agents import BOUNDS, short_agent
@@ -20,7 +21,8 @@ from ringraft.client.ratings import Ratings
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
-CONFIG = click.option("--config", default=None, metavar="GAME", help="Only this game or variant, such as hex8_2p.")
+CONFIG = click.option("--config", default=None, metavar="GAME", help="The same as the argument GAME.")
+GAME = click.argument("game", required=False, shell_complete=completion.configs)
 
 
 @click.group()
@@ -31,7 +33,7 @@ def elo() -> None:
     Examples:
       ringraft elo progress
       ringraft elo compare hex8
-      ringraft elo leaderboard --config hex8_2p
+      ringraft elo leaderboard hex8
     """
 
 
@@ -44,35 +46,49 @@ def _note(row: Answer) -> str:
     return ",".join(note for note, applies in notes.items() if applies)
 
 
+def _either(game: str | None, config: str | None) -> str | None:
+    if game is not None and config is not None:
+        raise click.UsageError("GAME and --config cannot be used together")
+    return config if game is None else game
+
+
+def _of_game(method: Method) -> Method:
+    return lambda ratings, game, config, limit: method(ratings, config=_either(game, config), limit=limit)
+
+
 commands = Commands(Ratings, elo)
 commands.read(
-    "leaderboard", Ratings.leaderboard, "Rank the agents of each game variant by Elo.\n\n"
+    "leaderboard", _of_game(Ratings.leaderboard), "Rank the agents of each game variant, or of GAME, by Elo.\n\n"
     "The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional "
     "rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The counts "
-    "include gate games. --config GAME:EXPERIMENT leaves out the models of other experiments.",
+    "include gate games. GAME:EXPERIMENT leaves out the models of other experiments.",
     Rows("items", {"CONFIG": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
                    "!ELO#": lambda row: f"{row['elo']:.0f}",
                    "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
                    "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
                    "EXPERIMENT": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
          "no rated games yet"),
-    example="elo leaderboard --config hex8_2p", options=[CONFIG, LIMIT],
+    example="elo leaderboard hex8", options=[GAME, CONFIG, LIMIT],
 )  # fmt: skip
 
 
 @elo.command()
-@click.option("--config", default=None, metavar="GAME", help="Or GAME:EXPERIMENT. Default: the most recently active.")
+@GAME
+@CONFIG
 @cluster_command
 @watchable
-async def progress(target: Target, config: str | None) -> None:
+async def progress(target: Target, game: str | None, config: str | None) -> None:
     """Say whether a game's models are getting stronger.
+
+    GAME may be GAME:EXPERIMENT. The default is the most recently active one.
 
     The gain and its 95 % interval rest on rating games alone. The dashboard shows the same answer.
 
     \b
     Examples:
-      ringraft elo progress --config hex8_2p
+      ringraft elo progress hex8
     """
+    config = _either(game, config)
     known = await trained_configs(target.client)
     found = await Ratings(target.client).progress(config or known[0])
     experiments = [key for key in known if key.startswith(f"{found['config']}:")]
@@ -96,7 +112,7 @@ def _score(row: Answer) -> str:
 
 
 commands.read(
-    "history", Ratings.history, "List game results, newest first.\n\n"
+    "history", _of_game(Ratings.history), "List the results of all games, or of GAME, newest first.\n\n"
     "A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion. They are not "
     "rated, and give only a provisional rating to a model that has no other games.",
     Rows("items", {"CONFIG": "config", "ENDED": lambda row: ago(row["at"]),
@@ -105,7 +121,7 @@ commands.read(
                    "WORK ID": "work_id",
                    "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node")},
          "no results yet"),
-    example="elo history --config hex8_2p --limit 20", options=[CONFIG, LIMIT],
+    example="elo history hex8 --limit 20", options=[GAME, CONFIG, LIMIT],
 )  # fmt: skip
 commands.read(
     "workers", Ratings.workers, "List the workers whose match results do not count.\n\n"

@@ -5,8 +5,20 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from ringraft.cli.support.exits import ExitCode
+from tests.cli.fake_node import FakeNode
 from tests.cli.kit import run
+
+
+@pytest.mark.parametrize("command", ["leaderboard", "history"])
+def test_the_game_is_an_argument_or_an_option(run_at, command) -> None:
+    with FakeNode() as node:
+        for words in (["hex8"], ["--config", "hex8"]):
+            run_at(node.address, "elo", command, *words)
+        assert [query["config"] for _, _, query in node.requests] == ["hex8", "hex8"]
+        assert run_at(node.address, "elo", command, "hex8", "--config", "go")[0] == ExitCode.USAGE
 
 
 def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp_path: Path) -> None:
