@@ -1,6 +1,6 @@
-"""Rewords two cluster messages for display: why no worker can run an item, and that an item quota is reached.
+"""Rewords cluster messages for display: why no worker can run an item, a reached item quota, and a missing token.
 
-Both texts are part of the replicated state, so the cluster cannot change them. JSON output shows them unchanged.
+The first two are part of the replicated state, so the cluster cannot change them. JSON output shows all unchanged.
 """
 
 from __future__ import annotations
@@ -44,11 +44,13 @@ WORKER_STATES = {
 
 WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
+SEND_HEADER = "send the cluster secret or a token as Authorization: Bearer …"
+NAME_FILE = "the cluster needs its secret or a valid token; name the file with --token-file or RINGRAFT_TOKEN_FILE"
 
 
 def readable(text: str) -> str:
-    """Spell out ``(refused 2 by gpu)`` and the rejection for an item quota. Other text is returned unchanged."""
-    text = WORKER_COUNTS.sub(_worker_counts, text)
+    """Spell out ``(refused 2 by gpu)``, the rejection for an item quota, and how a command gets its token."""
+    text = WORKER_COUNTS.sub(_worker_counts, text).replace(SEND_HEADER, NAME_FILE)
     return ITEM_QUOTA.sub(r"\2 has \3 of at most \1 unfinished items: wait for some to finish", text)
 
 

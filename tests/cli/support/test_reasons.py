@@ -3,6 +3,7 @@
 import msgpack
 import pytest
 
+from ringraft.api.server.middleware import unauthenticated
 from ringraft.cli.support.reasons import readable
 from ringraft.state import commands as ops
 from tests.state.support import Queue, new_item
@@ -53,3 +54,7 @@ def test_a_requirement_of_a_newer_release_is_named():
 def test_other_text_is_unchanged():
     text = "the program failed (refused 2 by gpu)"
     assert readable(text) == text
+
+
+def test_a_missing_token_names_the_flag_and_the_variable():
+    assert readable(unauthenticated().detail) == Naming("--token-file", "RINGRAFT_TOKEN_FILE")
