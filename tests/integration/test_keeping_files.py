@@ -81,8 +81,8 @@ def test_an_endless_loop_goes_on_from_a_backup_with_files_and_one_without_is_rep
     assert f"ringraft_data_files_missing {missing['missing']}.0" in toy.get(toy.leader(), "/metrics").raw.decode()
     assert cli(toy, "model", "promote", "toy_2p", best).returncode == 4
     toy.worker("w1", "--set", "worker.allow_code=true", environment=SECURED)
-    eventually(lambda: "files that no node has" in cli(toy, "status").stdout.replace("\n", " "))
-    eventually(lambda: "files that no node has" in answer(toy, "loop", "status", loop).get("why", ""))
+    eventually(lambda: "unavailable files" in cli(toy, "status").stdout.replace("\n", " "))
+    eventually(lambda: "unavailable files" in answer(toy, "loop", "status", loop).get("why", ""))
     assert answer(toy, "data", "check", "--repair", files)["missing"] == 0
     assert answer(toy, "data", "get", best, "--to", f"{tmp_path}/repaired/")["name"] == "model.txt"
 

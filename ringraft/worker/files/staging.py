@@ -113,7 +113,7 @@ class Staging:
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
             message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
-            note(Wait(f"waiting up to {self._wait_s:g} s for files that no node has: {message}"))
+            note(Wait(f"waiting up to {self._wait_s:g} s for unavailable files: {message}"))
         while missing and asyncio.get_running_loop().time() < ends_s:
             await asyncio.sleep(FETCH_RETRY_S)
             missing = await self.try_fetch(missing, note)
