@@ -1,10 +1,12 @@
-"""Joins the metric points of an item's attempts into one curve, and finds where it diverged."""
+"""Joins the metric points of an item's attempts into one curve, and finds its peaks and where it diverged."""
 
 from __future__ import annotations
 
 import json
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ringraft.base.dotted import NAME_CHARS_MAX, flat
@@ -15,6 +17,44 @@ from ringraft.responses.work import Divergence
 X_FIELDS: Final = ("step", "global_step", "iteration", "iter", "epoch")
 """The fields that count a program's progress, in order of preference."""
 NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+PEAK_METRICS_MAX: Final = 100
+"""Peaks are kept for an attempt's first so many metrics. Two of the largest points for each still fit in an update."""
+
+Peak = tuple[float, int]
+"""A value, and the number of the first point that has it."""
+
+
+@dataclass(slots=True)
+class Peaks:
+    """The lowest and the highest finite value of each metric of one attempt. No downsampling drops their points.
+
+    A worker sees all points and a voter only some, but those include the peaks, so both find the same.
+    """
+
+    lowest: dict[str, Peak] = field(default_factory=dict)
+    highest: dict[str, Peak] = field(default_factory=dict)
+
+    def add(self, number: int, point: Mapping[str, Any]) -> bool:
+        """Take the next point into account, and return whether it has a new peak."""
+        is_peak = False
+        for name, value in flat(point).items():
+            if type(value) not in (int, float) or name in X_FIELDS or not -math.inf < value < math.inf:
+                continue
+            if name not in self.lowest:
+                if len(self.lowest) >= PEAK_METRICS_MAX:
+                    continue
+                self.lowest[name] = self.highest[name] = value, number
+            elif value < self.lowest[name][0]:
+                self.lowest[name] = value, number
+            elif value > self.highest[name][0]:
+                self.highest[name] = value, number
+            else:
+                continue
+            is_peak = True
+        return is_peak
+
+    def numbers(self) -> set[int]:
+        return {number for _, number in (*self.lowest.values(), *self.highest.values())}
 
 
 def x_field(point: Mapping[str, Any]) -> str | None:

@@ -25,7 +25,7 @@ Points with the same field names form a series. Any further ones share the last 
 SERIES_POINTS_MAX: Final = 2000
 """A series of one attempt is downsampled by half when it has more points than this. No plot is wider."""
 METRICS_BYTES_MAX: Final = 1 << 20
-"""Maximum total size of the JSON of one attempt's points."""
+"""Maximum total size of the JSON of one attempt's points, apart from its peaks and each series' last point."""
 POINT_BYTES_MAX: Final = 8 << 10
 
 
@@ -50,7 +50,10 @@ class Point(NamedTuple):
     """The point's index among all points of the attempt."""
     series: int
     place: int
-    """The point's index in its series. Downsampling keeps the multiples of the series' stride, and the last point."""
+    """The point's index in its series.
+
+    Downsampling keeps the multiples of the series' stride, the last point, and the attempt's ``curve.Peaks``.
+    """
     text: str
     """A JSON object on one line."""
 

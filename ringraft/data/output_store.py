@@ -6,19 +6,21 @@ must come from one thread at a time; they raise sqlite3.Error and OSError.
 
 from __future__ import annotations
 
+import heapq
 import json
 import logging
 import os
 import secrets
 import shutil
 import sqlite3
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.clock import wall_s
+from ringraft.data.curve import Peaks
 from ringraft.data.output import (
     HEAD_BYTES,
     METRICS_BYTES_MAX,
@@ -36,6 +38,8 @@ OUTPUT_FILE: Final = "output.db"
 CURVE_POINTS_MAX: Final = 4000
 """A series that spans several attempts is downsampled to about this many points when it is read."""
 CURVE_BYTES_MAX: Final = 4 << 20
+CURVE_PEAKS_MAX: Final = 4
+"""A downsampled curve keeps a metric's peaks from the best so many attempts, because a resumption may replace some."""
 EVICTED_AT_ONCE: Final = 64
 OF_LOOP_GAMES: Final = "work_id GLOB 'loop-*.g[0-9]*.*' AND work_id NOT GLOB '*.train.*'"
 """Selects the streams of loops' self-play and matches. They are most of all streams, and are seldom read."""
@@ -62,6 +66,7 @@ CREATE TABLE IF NOT EXISTS chunks (
 CREATE TABLE IF NOT EXISTS points (
     stream INTEGER NOT NULL REFERENCES streams ON DELETE CASCADE, series INTEGER NOT NULL, place INTEGER NOT NULL,
     number INTEGER NOT NULL, text TEXT NOT NULL, PRIMARY KEY (stream, series, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS peaks (stream INTEGER PRIMARY KEY REFERENCES streams ON DELETE CASCADE, text TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS cursors (node_id TEXT PRIMARY KEY, store_id TEXT NOT NULL, seq INTEGER NOT NULL);
 """
 OWN: Final = ""
@@ -217,18 +222,44 @@ class OutputStore:
         self._db.execute("DELETE FROM chunks WHERE stream = ? AND stop > ? AND stop <= ?", dropped)
 
     def _append_points(self, stream_id: int, update: Update, have: int) -> None:
-        db = self._db
-        rows = [(stream_id, one.series, one.place, one.number, one.text) for one in update.points if one.number >= have]
+        db, peaks = self._db, self._peaks(stream_id)
+        new = [one for one in update.points if one.number >= have]
+        for one in new:
+            peaks.add(one.number, json.loads(one.text))
+        is_no_peak = f"NOT {_is_among(peaks.numbers())}"
+        rows = [(stream_id, one.series, one.place, one.number, one.text) for one in new]
         db.executemany("INSERT OR IGNORE INTO points VALUES (?, ?, ?, ?, ?)", rows)
         db.execute("UPDATE streams SET strides = ? WHERE id = ?", (json.dumps(list(update.strides)), stream_id))
         db.executemany(
-            "DELETE FROM points WHERE stream = :stream AND series = :series AND place % :stride"
+            f"DELETE FROM points WHERE stream = :stream AND series = :series AND place % :stride AND {is_no_peak}"
             " AND place < (SELECT max(place) FROM points WHERE stream = :stream AND series = :series)",
             ({"stream": stream_id, "series": n, "stride": step} for n, step in enumerate(update.strides) if step > 1),
         )
-        [[size]] = self._select("SELECT total(length(text)) FROM points WHERE stream = ?", stream_id)
+        [[size]] = self._select(f"SELECT total(length(text)) FROM points WHERE stream = ? AND {is_no_peak}", stream_id)
         if size > 2 * METRICS_BYTES_MAX:  # The sender is not downsampling its points.
             db.execute("DELETE FROM points WHERE stream = ? AND number >= ?", (stream_id, have))
+        elif peaks.lowest:
+            text = json.dumps([peaks.lowest, peaks.highest])
+            db.execute("INSERT OR REPLACE INTO peaks VALUES (?, ?)", (stream_id, text))
+
+    def _peaks(self, stream_id: int) -> Peaks:
+        """The peaks of a stream. Those of points that an earlier release stored are unknown."""
+        rows = self._select("SELECT text FROM peaks WHERE stream = ?", stream_id)
+        return Peaks(*json.loads(rows[0][0])) if rows else Peaks()
+
+    def _curve_peaks(self, streams: Sequence[Stream]) -> dict[int, set[int]]:
+        """The numbers of the points that a curve keeps as peaks, by stream id."""
+        ranked: dict[tuple[str, int], list[tuple[float, int, int]]] = defaultdict(list)
+        for stream in streams:
+            peaks = self._peaks(stream.id)
+            for sign, side in ((1, peaks.lowest), (-1, peaks.highest)):
+                for name, (value, number) in side.items():
+                    ranked[name, sign].append((sign * value, stream.id, number))
+        kept: dict[int, set[int]] = defaultdict(set)
+        for candidates in ranked.values():
+            for _, stream_id, number in heapq.nsmallest(CURVE_PEAKS_MAX, candidates):
+                kept[stream_id].add(number)
+        return kept
 
     def forget(self, work_ids: Sequence[str]) -> None:
         """Delete the output of items that have been removed from the archive. The ids are in lower case."""
@@ -300,12 +331,12 @@ class OutputStore:
                 counts[series] += count
                 sizes[series] += int(size)
         share = CURVE_BYTES_MAX // max(1, len(counts))
-        query = (
-            "SELECT number, series, place, text FROM points"
-            " WHERE stream = ? AND series = ? AND (place % ? = 0 OR place = ?) AND instr(text, ?)"
-        )
-        found = []
+        found, peaks = [], self._curve_peaks(streams)
         for stream, summary in zip(streams, summaries, strict=True):
+            query = (
+                "SELECT number, series, place, text FROM points WHERE stream = ? AND series = ?"
+                f" AND (place % ? = 0 OR place = ? OR {_is_among(peaks[stream.id])}) AND instr(text, ?)"
+            )
             points = []
             for series, _, _, last in summary:
                 factor = 1 + max(counts[series] // CURVE_POINTS_MAX, sizes[series] // share)
@@ -313,3 +344,8 @@ class OutputStore:
                 points += [Point(*row) for row in self._select(query, stream.id, series, stride, last, word)]
             found.append(sorted(points))
         return found
+
+
+def _is_among(numbers: Iterable[int]) -> str:
+    """The SQL condition that a point has one of these numbers."""
+    return f"number IN ({', '.join(f'{number:d}' for number in numbers)})"

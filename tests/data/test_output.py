@@ -2,11 +2,14 @@
 
 import json
 import random
+import sqlite3
 import time
+from contextlib import closing
 
 import pytest
 
 from ringraft.data import curve
+from ringraft.data.comparison.extremes import Extremes
 from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, TAIL_BYTES, Point, Position, Update
 from ringraft.data.output_store import CURVE_POINTS_MAX, OutputStore
 from ringraft.worker.reporting.capture import Capture, Uploader
@@ -52,7 +55,8 @@ async def test_stores_agree_whichever_updates_reach_them(open_store, tmp_path, s
         printed += data
         capture.write(data)
         with (tmp_path / "m").open("a") as file:
-            file.write('{"loss": 1}\n' * rng.choice([1, 900]) + '{"elo": 2}\n')
+            file.writelines(f'{{"loss": {rng.randrange(3000)}}}\n' for _ in range(rng.choice([1, 900])))
+            file.write('{"elo": 2}\n')
         reader.read(is_last=False)
         if rng.random() < 0.8:  # Otherwise the upload is lost.
             stored = send(rng.choice(stores), capture.update("w1"))
@@ -171,3 +175,50 @@ def test_downsampling_keeps_the_step_at_which_a_run_diverged(tmp_path):
     points = curve.join([read_metrics(tmp_path, "\n".join(lines).encode()).sample.points])
     assert len(points) < 4000 and {"step": 4566, "loss": 1.0} in points
     assert curve.divergences(points) == {"loss": {"value": "NaN", "x": "step", "at": 4567}}
+
+
+def send_metrics(store, reader, token=1, start=0):
+    sample = reader.sample
+    points = [point for point in sample.points if point.number >= start]
+    send(store, Update("a", token, "w1", 0, Position(0, start), Position(0, sample.total), b"", points, sample.strides))
+
+
+def extremes_of(store, metric):
+    extremes = Extremes()
+    extremes.begin(metric)
+    return list(extremes.read(store, [("a", "created")])["a", "created"].values())
+
+
+def spiky(steps, spikes):
+    return "".join(json.dumps({"step": n, "val": {"loss": spikes.get(n, 1.0)}}) + "\n" for n in steps).encode()
+
+
+@pytest.mark.parametrize("attempts", [1, 6])
+@pytest.mark.parametrize("dip", [261, 2601])
+def test_the_lowest_and_the_highest_value_survive_every_downsampling(open_store, tmp_path, dip, attempts):
+    store = open_store()
+    for token in range(attempts):
+        lines = spiky(range(3000 * token, 3000 * (token + 1)), {dip: 0.1, 3000 * attempts - 7: 9})
+        send_metrics(store, read_metrics(tmp_path, lines), token)
+    assert extremes_of(store, "val.loss") == [0.1, 9]
+    assert len(curve.join(store.points(store.streams("a", "created")))) < CURVE_POINTS_MAX
+
+
+def test_the_peaks_of_many_metrics_in_large_points_fit_in_an_update(open_store, tmp_path):
+    lines = (json.dumps({f"m{n}": (step == 2 * n) - (step == 2 * n + 1) for n in range(700)}) for step in range(260))
+    store, reader = open_store(), read_metrics(tmp_path, "\n".join(lines).encode())
+    send_metrics(store, reader)
+    _, whole = store.read("a", 1, Position())
+    assert tuple(whole.points) == reader.sample.points and len(whole.as_json()["points"]) < 3 * METRICS_BYTES_MAX
+    assert extremes_of(store, f"m{curve.PEAK_METRICS_MAX - 1}") == [-1, 1]
+
+
+def test_a_store_without_the_table_of_peaks_opens_and_continues(open_store, tmp_path):
+    store = open_store()
+    send_metrics(store, read_metrics(tmp_path, spiky(range(1000), {8: 9})))
+    store.close()
+    with closing(sqlite3.connect(tmp_path / "0.db")) as db:
+        db.executescript("DROP TABLE peaks")
+    assert extremes_of(store, "val.loss") == [1.0, 9]
+    send_metrics(store, read_metrics(tmp_path, spiky(range(3000), {8: 9, 1261: 0.1})), start=1000)
+    assert extremes_of(store, "val.loss") == [0.1, 9]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from ringraft.data.curve import PEAK_METRICS_MAX, Peaks
 from ringraft.data.output import (
     METRICS_BYTES_MAX,
     POINT_BYTES_MAX,
@@ -62,6 +63,10 @@ class MetricsReader:
         self._size_bytes = 0
         self._series: list[_Series] = []
         self._numbers: dict[frozenset[str], int] = {}
+        self._peaks = Peaks()
+        self._peak_points: dict[int, Point] = {}
+        self._new_peaks: dict[int, tuple[int, int, dict[str, Any]]] = {}
+        """The series, place and fields of recent peaks, by number. Most are outdone before they are encoded."""
         self.sample = Sample()
         self.first_error: str | None = None
         """The reason why the first ignored line was ignored."""
@@ -100,11 +105,22 @@ class MetricsReader:
                 self._add(value)
         if self._total == total:
             return
-        points = [point for series in self._series for point in series.points]
+        self._settle_peaks()
+        points = self._peak_points | {point.number: point for series in self._series for point in series.points}
         for number, series in enumerate(self._series):
             if series.last is not None and (text := self._text(series.last[2])) is not None:
-                points.append(Point(series.last[0], number, series.last[1], text))
-        self.sample = Sample(self._total, tuple(sorted(points)), tuple(series.stride for series in self._series))
+                points[series.last[0]] = Point(series.last[0], number, series.last[1], text)
+        strides = tuple(series.stride for series in self._series)
+        self.sample = Sample(self._total, tuple(sorted(points.values())), strides)
+
+    def _settle_peaks(self) -> None:
+        """Encode the new peaks, and forget the points that are peaks no more."""
+        numbers = self._peaks.numbers()
+        self._peak_points = {number: point for number, point in self._peak_points.items() if number in numbers}
+        for number, (series, place, value) in self._new_peaks.items():
+            if number in numbers and (text := self._text(value)) is not None:
+                self._peak_points[number] = Point(number, series, place, text)
+        self._new_peaks.clear()
 
     def _read_lines(self, file: BinaryIO) -> None:
         size = os.fstat(file.fileno()).st_size
@@ -149,6 +165,10 @@ class MetricsReader:
             self._size_bytes += len(text)
         else:
             return
+        if self._peaks.add(self._total, value):
+            self._new_peaks[self._total] = number, series.count, value
+            if len(self._new_peaks) > 2 * PEAK_METRICS_MAX:
+                self._settle_peaks()
         series.count += 1
         self._total += 1
         if len(series.points) > SERIES_POINTS_MAX:
