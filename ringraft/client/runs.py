@@ -40,6 +40,9 @@ CODE_SINCE: Final = 6
 """The version of the Raft log's command format that added users' games and ``ringraft run`` items."""
 SUBMIT_STEP: Final = "items"
 _RANGE: Final = re.compile(r"([0-9]{1,15})(?:-([0-9]{1,15})(?::([1-9][0-9]{0,14}))?)?")
+_NAME: Final = re.compile(r"[^\W\d][\w./-]*")
+"""What looks like a column's name between braces, unlike JSON, a shell's list or a pattern's count."""
+_SCRIPT: Final = re.compile(r"[\w.][\w./-]*\.(py|sh|R|jl|js|lua|pl|rb)")
 
 StepProgress = Callable[[str, int, int], None]
 """Called with the step (``bundle``, ``input NAME`` or ``items``), the bytes or items done, and their total."""
@@ -93,6 +96,8 @@ class Submission:
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
         found.warnings += _placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
+        if not setup:  # A setup may fetch the script.
+            found.warnings += found._script_warnings(common["command"])
         return found
 
     def _file_warnings(self, command: list[str]) -> list[str]:
@@ -101,11 +106,23 @@ class Submission:
             f"{argument} is a local file that will not be in the command's working directory on the worker; "
             + (f"write {Path(argument).name}" if Path(argument).name in self.inputs else "use --workdir or --input")
             for argument in command
-            if not argument.startswith("/")
-            and _is_file(Path(argument))
-            and argument.removeprefix("./").partition("/")[0] not in self.inputs
-            and not (self.workdir is not None and _is_file(self.workdir / argument))
+            if not argument.startswith("/") and _is_file(Path(argument)) and not self._is_sent(argument)
         ]
+
+    def _script_warnings(self, command: list[str]) -> list[str]:
+        """Return a warning if the command's script is neither sent nor in the current directory."""
+        scripts = [command[0]] if command[0].startswith("./") else filter(_SCRIPT.fullmatch, command[1:])
+        script = next(iter(scripts), None)
+        if script is None or run_config.placeholders(script) or _is_file(Path(script)) or self._is_sent(script):
+            return []
+        return [
+            f"{script} will not be in the command's working directory on the worker; "
+            + ("add --workdir with its directory" if self.workdir is None else f"--workdir {self.workdir} lacks it")
+        ]
+
+    def _is_sent(self, path: str) -> bool:
+        is_input = path.removeprefix("./").partition("/")[0] in self.inputs
+        return is_input or (self.workdir is not None and _is_file(self.workdir / path))
 
 
 def _is_file(path: Path) -> bool:
@@ -237,14 +254,19 @@ def _placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str
     """
     known = run_config.values_of(config, "")
     columns = {name.lower(): name for name in config.get("values", {})}
-    warnings = []
+    listed = ", ".join(f"{{{name}}}" for name in columns.values())
+    warnings, unknown = [], []
     for name in sorted(used - known.keys()):
         if (near := nearest(name.lower(), columns, likeness=0.75)) is not None:
             warnings.append(f"{{{name}}} is not a column and is not replaced; did you mean {{{columns[near]}}}?")
         elif name == "index":
             warnings.append("{index} is only replaced with --array or --each")
+        elif _NAME.fullmatch(name):
+            unknown.append(f"{{{name}}}")
+    if columns and unknown:
+        warnings.append(f"not a column, and so not replaced: {', '.join(unknown)}; the columns are {listed}")
     if columns and used.isdisjoint(columns.values()):
-        warnings.append(f"the command uses none of the columns {', '.join(f'{{{name}}}' for name in columns.values())}")
+        warnings.append(f"the command uses none of the columns {listed}")
     return warnings
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from ringraft.client import SyncQueue
 from ringraft.client.runs import Submission
+from tests.wording import Naming
 
 
 def submission(command=("prog",), workdir=None, inputs=(), array=None, each=None):
@@ -70,3 +71,25 @@ def test_likely_mistakes_get_warnings(tmp_path, monkeypatch):
 def test_an_empty_array_is_reported_as_empty(name):
     with pytest.raises(ValueError, match=f"^{name} is empty"):
         submission(**{name: []})
+
+
+def test_a_name_in_braces_that_is_no_column_gets_a_warning_with_the_columns():
+    rows = [{"lr": 1, "wd": 0}]
+    assert submission(["prog", "{lr}", "{decay}"], each=rows).warnings == [Naming("{decay}", "{lr}, {wd}")]
+    literal = ['{"a": 1}', "{a,b}", "x{3}", "${HOME}", "{print $1}", "{}"]
+    assert submission(["prog", "{lr}", "{out}", "{index}", *literal], each=rows).warnings == []
+    assert submission(["awk", "{print}"]).warnings == []
+
+
+def test_a_script_that_is_not_sent_gets_a_warning_from_any_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/fit.py").touch()
+    assert submission(["python3", "-u", "fit.py"]).warnings == [Naming("fit.py", "--workdir")]
+    assert submission(["./fit"]).warnings == [Naming("./fit", "--workdir")]
+    assert submission(["python3", "code/fit.py"]).warnings == [Naming("code/fit.py", "--workdir")]
+    assert submission(["python3", "fit.py"], workdir=".").warnings == [Naming("fit.py", "lacks")]
+    assert submission(["python3", "fit.py", "new.py"], workdir="code").warnings == []
+    assert submission(["python3", "fit.py"], inputs=["code/fit.py"]).warnings == []
+    assert submission(["python3", "/opt/fit.py", "{out}/a.py"]).warnings == []
+    assert Submission.of(["python3", "a/fit.py"], None, "git clone a", (), {}, (), None, None).warnings == []
