@@ -21,6 +21,8 @@ DOTS: Final = ((0x01, 0x02, 0x04, 0x40), (0x08, 0x10, 0x20, 0x80))
 COLOURS: Final = ("cyan", "yellow", "green", "magenta", "blue", "default")
 BLOW_UP: Final = 3
 """The y axis leaves out a diverged curve's values that are this many times its first and its median value."""
+OUTLIER: Final = 100
+"""A linear y axis ignores a curve that reaches this many times as far from zero as the median curve."""
 CURVES_MAX: Final = 26
 """Each of several curves has a letter, so that they can be told apart without colours."""
 
@@ -42,11 +44,12 @@ def marker(number: int) -> Text:
 def text_plot(curves: Sequence[Curve], x_name: str, columns: int, *, is_log: bool = False) -> list[Text]:
     """The lines of a plot with labelled axes. Empty without points. With ``is_log``, every y must be positive.
 
-    A cross on the x axis marks where a curve diverged. Its last steps may leave the plot at the top.
+    A cross on the x axis marks where a curve diverged. A last line names the curves that leave the y axis.
     """
     from rich.text import Text
 
-    if not (ys := [y for curve in curves for y in _in_view(curve)]):
+    views = [_in_view(curve) for curve in curves]
+    if not (ys := [y for view in views for y in view] if is_log else _without_outliers(views)):
         return []
     crosses = [curve.diverged_at for curve in curves if curve.diverged_at is not None]
     xs = [x for curve in curves for x, _ in curve.points] + crosses
@@ -66,7 +69,20 @@ def text_plot(curves: Sequence[Curve], x_name: str, columns: int, *, is_log: boo
     axis = Text.assemble(f"{'':{margin}} └", *(("x", "bold red") if at in crossed else "─" for at in range(width)))
     first, last = f"{min(xs):.10g}", f"{max(xs):.10g}"
     x_labels = first + x_name.center(max(0, width - len(first) - len(last))) + last
-    return [*lines, axis, Text(f"{'':{margin}}  {x_labels}")]
+    lines += [axis, Text(f"{'':{margin}}  {x_labels}")]
+    low, high = min(ys), max(ys)
+    beyond = [marker(at) for at, curve in enumerate(curves) if any(not low <= y <= high for _, y in curve.points)]
+    if beyond and len(curves) > 1:
+        lines.append(Text.assemble("beyond the y axis: ", Text(", ").join(beyond), "" if is_log else "; try --log"))
+    return lines
+
+
+def _without_outliers(views: Sequence[Sequence[float]]) -> list[float]:
+    """The values of all curves, but of an outlier only those that reach no further than another curve."""
+    reaches = [max(map(abs, view)) for view in views if view]
+    typical = statistics.median_low([reach for reach in reaches if reach] or [0.0])
+    limit = max((reach for reach in reaches if reach <= OUTLIER * typical), default=0.0)
+    return [y for view in views for y in view if abs(y) <= limit]
 
 
 def _in_view(curve: Curve) -> list[float]:

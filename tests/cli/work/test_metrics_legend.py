@@ -1,5 +1,8 @@
-"""The legend of ``work metrics --group``."""
+"""The legend and the y axis of ``work metrics --group``."""
 
+import pytest
+
+from ringraft.cli.support.text_plot import Curve, text_plot
 from ringraft.cli.work.metrics import _labels, _plot
 
 
@@ -19,3 +22,22 @@ def test_the_legend_has_the_parameters_that_vary_and_ids_where_they_do_not_tell(
         ["w3", "last"],
     ]
     assert _labels("sweep", table("abcd", dict.fromkeys("abcd", 1))) == {}
+
+
+def plotted(*curves, is_log=False):
+    """The top of the y axis, and the plot's last line."""
+    lines = text_plot(curves, "step", 80, is_log=is_log)
+    return float(lines[0].plain.split()[0]), lines[-1].plain
+
+
+@pytest.mark.parametrize("diverged_at", [None, 5])
+def test_a_run_that_blows_up_does_not_flatten_the_others(diverged_at):
+    good, bad = Curve([(0, 20), (9, 1)]), Curve(list(enumerate([20, 1e5, 3e15, 5e15, 9e15])), diverged_at)
+    assert plotted(good, bad) == (20, "beyond the y axis: B; try --log")
+    assert plotted(good, bad, is_log=True)[0] == plotted(bad)[0] == 9e15
+
+
+def test_curves_of_similar_size_and_beside_zeros_are_shown_whole():
+    zeros = Curve([(0, 0), (9, 0)])
+    top, last = plotted(zeros, zeros, Curve([]), Curve([(0, 1), (9, 2)]), Curve([(0, 1), (9, 150)]))
+    assert top == 150 and "beyond" not in last
