@@ -1,17 +1,18 @@
-"""Runs ``bench.tasks`` on Dask or Ray: ``python bench/task_peers.py dask|ray SLOTS ITEMS ROUNDS SINGLES``.
+"""Runs ``bench.tasks`` on a peer: ``python bench/task_peers.py hyperqueue|dask|ray SLOTS ITEMS ROUNDS SINGLES``.
 
 It imports nothing of ringraft, so it can run in another virtual environment. It prints one JSON object.
 
 The peer runs in a new network namespace that has only loopback, with its dashboard and usage reporting off. Each is
 driven as its documentation advises for many small tasks: all are submitted first (``Client.map`` in Dask) and then
-collected in one call, by single-threaded worker processes that are already warm.
+collected in one call, by single-threaded worker processes that are already warm. HyperQueue gets one job with
+all tasks, and keeps their output in files, which is its default. It has no warm functions, so it runs only programs.
 """
 
 from __future__ import annotations
 
 import ctypes
 import fcntl
-import importlib
+import importlib.metadata
 import json
 import logging
 import os
@@ -30,7 +31,7 @@ PROGRAM = "/bin/true"
 WARM_UP_ITEMS = 200
 PAUSE_S = 0.02
 """The pause before each timed run, so that the run starts on an idle system."""
-CLONE_NEWNET, CLONE_NEWUSER, SIOCSIFFLAGS, IFF_UP = 0x40000000, 0x10000000, 0x8914, 1
+CLONE_NEWNET, CLONE_NEWUTS, CLONE_NEWUSER, SIOCSIFFLAGS, IFF_UP = 0x40000000, 0x04000000, 0x10000000, 0x8914, 1
 
 RunItems = Callable[[str, int], object]
 """Runs a number of items of the kind "program" or "function", and returns when all have finished."""
@@ -45,6 +46,23 @@ def function(_: object = None) -> None:
 
 
 KINDS = {"program": program, "function": function}
+
+
+@contextmanager
+def hyperqueue(slots: int, scratch: str) -> Iterator[tuple[str, RunItems]]:
+    module, local = importlib.import_module("hyperqueue"), importlib.import_module("hyperqueue.cluster")
+    with local.LocalCluster(scratch, local.WorkerConfig(cores=slots)) as cluster:
+        client = cluster.client()
+
+        def run_items(kind: str, count: int) -> None:
+            # ``wait_for_jobs`` polls once a second. Instead the last task waits for the others, and opens a named pipe.
+            job = module.Job(default_workdir=(directory := tempfile.mkdtemp(dir=scratch)))
+            os.mkfifo(done := f"{directory}/done")
+            job.program([PROGRAM], stdout=done, deps=[job.program([PROGRAM]) for _ in range(count - 1)])
+            client.submit(job)
+            Path(done).read_bytes()
+
+        yield importlib.metadata.version("hyperqueue"), run_items
 
 
 @contextmanager
@@ -85,11 +103,12 @@ def ray(slots: int, scratch: str) -> Iterator[tuple[str, RunItems]]:
 def isolate() -> None:
     """Move this process into a network namespace with only loopback. Raises OSError."""
     libc, uid, gid = ctypes.CDLL(None, use_errno=True), os.geteuid(), os.getegid()
-    if libc.unshare(CLONE_NEWNET if uid == 0 else CLONE_NEWNET | CLONE_NEWUSER):
+    if libc.unshare(CLONE_NEWNET | CLONE_NEWUTS | (0 if uid == 0 else CLONE_NEWUSER)):
         raise OSError(ctypes.get_errno(), "cannot create a network namespace; run as root or allow user namespaces")
     if uid != 0:
         for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
             Path("/proc/self", name).write_text(text)
+    socket.sethostname("localhost")  # HyperQueue connects to its own host's name.
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 
@@ -105,10 +124,10 @@ def main(peer: str, slots: int, items: int, rounds: int, singles: int) -> dict[s
     isolate()
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as scratch,
-        {"dask": dask, "ray": ray}[peer](slots, scratch) as (version, run_items),
+        {"hyperqueue": hyperqueue, "dask": dask, "ray": ray}[peer](slots, scratch) as (version, run_items),
     ):
         found: dict[str, Any] = {"version": version}
-        for kind in KINDS:
+        for kind in ("program",) if peer == "hyperqueue" else KINDS:
             run_items(kind, WARM_UP_ITEMS)
             found[kind] = {
                 "per_s": [items / timed(run_items, kind, items) for _ in range(rounds)],

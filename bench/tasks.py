@@ -1,4 +1,4 @@
-"""Measures the overhead per item: no-op items on one worker, compared with xargs, Dask and Ray on the same machine.
+"""Measures the overhead per item: no-op items on one worker, beside xargs, HyperQueue, Dask and Ray.
 
     python -m bench.tasks                                  with the peers of the extra ``bench-tasks``
     python -m bench.tasks --peers-python VENV/bin/python   with the peers of another virtual environment
@@ -41,7 +41,7 @@ from chaos.machine import machine_line
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 
-PEERS = ("xargs", "dask", "ray")
+PEERS = ("xargs", "hyperqueue", "dask", "ray")
 BATCH_ITEMS = 1000
 ROUND_S_MAX = 300.0
 EXECUTORS = {
@@ -248,7 +248,7 @@ def print_table(found: dict[str, dict[str, Any]]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--peer", action="append", choices=PEERS, help="may be repeated; default: all")
-    parser.add_argument("--peers-python", default=sys.executable, help="the interpreter that has Dask and Ray")
+    parser.add_argument("--peers-python", default=sys.executable, help="the interpreter that has the peers")
     parser.add_argument("--slots", type=int, default=2)
     parser.add_argument("--items", type=int, default=2000, help="items in each round")
     parser.add_argument("--rounds", type=int, default=3)
