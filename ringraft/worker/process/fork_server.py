@@ -4,9 +4,12 @@ Forking this process is ten times cheaper than starting an interpreter for each 
 lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as ``python -I -S
 fork_server.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
 
-Each program gets a new session. A declared executor or a setup leads it. A plan's command does not, because
-``setsid()`` and ``setpgrp()`` fail in a leader, and ``setsid COMMAND`` would exit at once. Its session is led by a fork
-of this process, which only waits for it. That keeps the session's id from being reused after the command has left it.
+For each program that runs at the same time, the launcher forks a *parent*, which has its own session and its own socket
+to the worker. It starts one program, waits for it, and takes the next unless that one has left a process behind.
+
+So no two programs share a session. A declared executor or a setup leads a new one. A plan's command runs in its
+parent's, because ``setsid()`` and ``setpgrp()`` fail in a leader, and ``setsid COMMAND`` would exit at once. The parent
+also keeps the session's id from being reused after the command has left it.
 
 It may run as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
 isolated mode, and receives each program's variables, such as ``LD_PRELOAD``, as data.
@@ -17,6 +20,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import functools
 import json
 import os
 import pwd
@@ -40,28 +44,29 @@ CANNOT_EXECUTE: Final = 126
 CANNOT_START: Final = "cannot start "
 """Begins the line that gives the reason."""
 PR_SET_PDEATHSIG: Final = 1
-PR_SET_DUMPABLE: Final = 4
 PR_SET_CHILD_SUBREAPER: Final = 36
 PR_SET_NO_NEW_PRIVS: Final = 38
 NICE: Final = 5
 """Programs run at a lower priority than the worker, so that a busy machine still renews its leases."""
 
-REQUEST: Final = struct.Struct("=QI")
-"""A request's number and the size of the JSON that follows. The program's descriptors 0, 1 and 2 come with it."""
-EVENT: Final = struct.Struct("=QBii")
-"""A request's number, one of the three kinds below, the pid or the exit code, and with a pid its session."""
+REQUEST: Final = struct.Struct("=I")
+"""The size of the JSON that follows. The program's descriptors 0, 1 and 2 come with it."""
+EVENT: Final = struct.Struct("=Bii")
+"""One of the three kinds below, the pid or the exit code, and with a pid that of its parent."""
 STARTED: Final = 0
 EXITED: Final = 1
 EXITED_WITH_ORPHANS: Final = 2
-"""The program has exited, but its descendants may still be running."""
+"""The program has exited, but its descendants may still be running. Its parent takes no further request."""
 
-_NAMED_SIGNALS: Final = tuple(signal.Signals)
-_prctl: Final = ctypes.CDLL(None, use_errno=True).prctl if sys.platform.startswith("linux") else None
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_prctl: Final = _libc.prctl if sys.platform.startswith("linux") else None
+_unblock_signals: Final = functools.partial(_libc.sigprocmask, int(signal.SIG_SETMASK), bytes(128), None)
+"""``signal.pthread_sigmask`` would turn each signal of the old mask into an enum, which copies many pages."""
 
 
 def serve(channel: socket.socket) -> None:
-    """Start the requested programs and report their exits, until the worker closes ``channel`` or dies."""
-    running: dict[int, int] = {}
+    """Fork a parent for each socket that the worker sends, until it closes ``channel`` or dies."""
+    parents: set[int] = set()
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
@@ -71,61 +76,101 @@ def serve(channel: socket.socket) -> None:
             ready = select.select([channel.fileno(), woken], [], [])[0]
             if woken in ready:
                 os.read(woken, 4096)
-                _reap(channel, running)
-            if channel.fileno() in ready and not _start_next(channel, running):
-                return
+                parents.difference_update(_reap())
+            if channel.fileno() in ready:
+                if not (descriptors := socket.recv_fds(channel, 1, 1)[1]):
+                    return
+                with socket.socket(fileno=descriptors[0]) as theirs:
+                    parents.update(_fork_parent(theirs, (woken, wake)))
     except ConnectionError:
         return
     finally:
-        for pid in running:
+        for pid in parents:
             # A command may have started a process group of its own, as ``timeout`` does.
-            for group in (*(_children(pid) or ()), pid):
+            for group in (*_children(pid), pid):
                 with contextlib.suppress(OSError):
                     os.killpg(group, signal.SIGKILL)
 
 
-def _start_next(channel: socket.socket, running: dict[int, int]) -> bool:
-    """Read one request and fork its process. Returns False at the end of the stream."""
+def _fork_parent(channel: socket.socket, unneeded: tuple[int, ...]) -> list[int]:
+    """Return the pid of a new parent that serves ``channel``. Without one, its first request is refused."""
+    launcher_pid = os.getpid()
+    try:
+        if pid := os.fork():
+            return [pid]
+    except OSError as error:
+        with contextlib.suppress(EOFError, ConnectionError):
+            _refuse(channel, *_next_request(channel), error)
+        return []
+    try:
+        os.setsid()
+        set_death_signal(launcher_pid)
+        _set(PR_SET_CHILD_SUBREAPER, 1)
+        # A command may signal its whole process group.
+        signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        os.dup2(channel.fileno(), 0)
+        for descriptor in (channel.detach(), *unneeded):
+            os.close(descriptor)
+        _run_programs(socket.socket(fileno=0))
+    finally:
+        os._exit(0)
+
+
+def _run_programs(channel: socket.socket) -> None:
+    """Run the requested programs in turn, until one leaves a trace. Raises EOFError when the worker is gone."""
+    own_pid, niceness = os.getpid(), os.getpriority(os.PRIO_PROCESS, 0)
+    while True:
+        request, descriptors = _next_request(channel)
+        try:
+            if not (pid := os.fork()):
+                _become_program(channel, request, descriptors, own_pid)
+        except OSError as error:
+            return _refuse(channel, request, descriptors, error)
+        for descriptor in descriptors:
+            os.close(descriptor)
+        while (ended := os.wait())[0] != pid:
+            pass  # An adopted orphan.
+        # ``renice -g`` reaches this process too, and the next program would inherit that.
+        is_clean = not _may_have_orphans() and os.getpriority(os.PRIO_PROCESS, 0) == niceness
+        channel.sendall(EVENT.pack(EXITED if is_clean else EXITED_WITH_ORPHANS, os.waitstatus_to_exitcode(ended[1]), 0))
+        if not is_clean:
+            return None
+
+
+def _next_request(channel: socket.socket) -> tuple[dict[str, Any], list[int]]:
+    """Read a request and its descriptors. Raises EOFError at the end of the stream."""
     header, descriptors, _, _ = socket.recv_fds(channel, REQUEST.size, 3)
     if len(header) < REQUEST.size:
-        return False
-    number, size = REQUEST.unpack(header)
-    body = b""
+        raise EOFError
+    (size,), body = REQUEST.unpack(header), b""
     while len(body) < size:
         if not (piece := channel.recv(size - len(body))):
-            return False
+            raise EOFError
         body += piece
-    request, parent_pid = json.loads(body), os.getpid()
-    try:
-        if not (pid := os.fork()):
-            _become_program(channel, number, request, descriptors, parent_pid)
-        running[pid] = number
-    except OSError as error:
-        with contextlib.suppress(OSError):
-            os.write(descriptors[2], f"{CANNOT_START}{request['command'][0]}: {error.strerror}\n".encode())
-        channel.sendall(EVENT.pack(number, EXITED, CANNOT_EXECUTE, 0))
+    return json.loads(body), descriptors
+
+
+def _refuse(channel: socket.socket, request: dict[str, Any], descriptors: list[int], error: OSError) -> None:
+    """Answer a request for which no process could be forked."""
+    with contextlib.suppress(OSError):
+        os.write(descriptors[2], f"{CANNOT_START}{request['command'][0]}: {error.strerror}\n".encode(errors="replace"))
     for descriptor in descriptors:
         os.close(descriptor)
-    return True
+    channel.sendall(EVENT.pack(EXITED_WITH_ORPHANS, CANNOT_EXECUTE, 0))
 
 
 def _become_program(
-    channel: socket.socket, number: int, request: dict[str, Any], descriptors: list[int], parent_pid: int
+    channel: socket.socket, request: dict[str, Any], descriptors: list[int], parent_pid: int
 ) -> NoReturn:
     """Execute the program in the forked child. It does as little as possible, because touched pages are copied."""
     command, errors = request["command"], descriptors[2]
     try:
-        os.setsid()
-        session = os.getpid()
-        if request["is_of_plan"]:
-            set_death_signal(parent_pid)
-            # The command may signal its whole process group.
-            signal.pthread_sigmask(signal.SIG_SETMASK, _NAMED_SIGNALS)
-            if pid := os.fork():
-                _lead_session(pid, (channel.fileno(), *descriptors))
-            parent_pid = session
+        if not request["is_of_plan"]:
+            os.setsid()
         # Reported only now, so that the worker can signal the process group as soon as it knows the pid.
-        channel.send(EVENT.pack(number, STARTED, os.getpid(), session))
+        channel.send(EVENT.pack(STARTED, os.getpid(), parent_pid))
         for target, descriptor in enumerate(descriptors):
             os.dup2(descriptor, target)
             os.close(descriptor)
@@ -137,7 +182,7 @@ def _become_program(
             become(request["user"])
         set_death_signal(parent_pid)
         os.chdir(request["directory"])
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        _unblock_signals()
         _execute(command, request["variables"], may_use_shell=not request["is_of_plan"])
     except (OSError, ValueError, KeyError) as error:
         why = str(error)
@@ -148,45 +193,35 @@ def _become_program(
         os._exit(CANNOT_EXECUTE)
 
 
-def _lead_session(pid: int, descriptors: tuple[int, ...]) -> NoReturn:
-    """Wait for the command ``pid``, and end as it did."""
-    for descriptor in descriptors:
-        os.close(descriptor)
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    if code < 0:
-        # A core dump of this process could replace the command's.
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        _set(PR_SET_DUMPABLE, 0)
-        os.kill(os.getpid(), -code)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {-code})
-    os._exit(code if code >= 0 else 128 - code)
-
-
-def _reap(channel: socket.socket, running: dict[int, int]) -> None:
-    """Collect the programs and adopted orphans that have exited, and report the programs."""
+def _reap() -> list[int]:
+    """Collect the children and adopted orphans that have exited, and return their pids."""
+    pids = []
     with contextlib.suppress(ChildProcessError):
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if (number := running.pop(ended[0], None)) is not None:
-                kind = EXITED_WITH_ORPHANS if _may_have_orphans(running) else EXITED
-                channel.sendall(EVENT.pack(number, kind, os.waitstatus_to_exitcode(ended[1]), 0))
+        while pid := os.waitpid(-1, os.WNOHANG)[0]:
+            pids.append(pid)
+    return pids
 
 
-def _may_have_orphans(running: dict[int, int]) -> bool:
-    """Whether this process has adopted an orphan.
+def _may_have_orphans() -> bool:
+    """Whether a descendant of this process still runs.
 
-    As a subreaper it adopts all of them, so the worker need not scan all processes.
+    As a subreaper it adopts all orphans, so the worker need not scan all processes.
     """
-    children = _children(os.getpid())
-    return children is None or not running.keys() >= children
+    try:
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+    except ChildProcessError:
+        return _prctl is None
+    return True
 
 
-def _children(pid: int) -> set[int] | None:
-    """The children of a process's main thread, or None if the system does not tell."""
+def _children(pid: int) -> set[int]:
+    """The children of a process's main thread, as far as the system tells."""
     try:
         with open(f"/proc/{pid}/task/{pid}/children", "rb", buffering=0) as file:
             return set(map(int, file.read().split()))
     except OSError:
-        return None
+        return set()
 
 
 def become(name: str) -> None:

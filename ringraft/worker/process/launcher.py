@@ -6,7 +6,6 @@ import array
 import asyncio
 import contextlib
 import fcntl
-import itertools
 import json
 import logging
 import os
@@ -36,9 +35,9 @@ DRAIN_READS_MAX: Final = 16
 
 
 class Child:
-    """A process that the launcher has started or is about to start, in a new session."""
+    """A process that the launcher has started or is about to start, in a session that no other program is in."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, leads_session: bool) -> None:
         self.pid: int | None = None
         """None until the launcher reports it. A signal sent before then is delivered at that time."""
         self.session = 0
@@ -50,6 +49,8 @@ class Child:
         self.exited = asyncio.Event()
         self.on_exit: Callable[[], None] | None = None
         self.termination: Termination | None = None
+        self._leads_session = leads_session
+        self._parent = 0
         self._members: set[psutil.Process] = set()
         """The descendants at the time of SIGTERM. Those in another session cannot be found after their parent has died.
         """
@@ -73,19 +74,17 @@ class Child:
             kill_all(groups, self._own_processes() | self._members)
             if self.code is None:
                 with contextlib.suppress(OSError):
-                    os.kill(self.session, signal.SIGCONT)  # The process may have stopped its whole group.
+                    os.kill(self._parent, signal.SIGCONT)  # The process may have stopped its whole group.
 
     def _own_processes(self) -> set[psutil.Process]:
         """The program's processes, also in a session that it has started itself."""
         assert self.pid is not None
-        return {
-            one for one in session_members(self.session, self.pid) if one.pid != self.session or one.pid == self.pid
-        }
+        return session_members(self.session, self.pid, spared=self._parent)
 
-    def handle(self, kind: int, value: int, session: int) -> None:
+    def handle(self, kind: int, value: int, parent: int) -> None:
         """Apply an event from the launcher."""
         if kind == fork_server.STARTED:
-            self.pid, self.session = value, session
+            self.pid, self._parent, self.session = value, parent, value if self._leads_session else parent
             for send in self._deferred:
                 send()
             return
@@ -95,17 +94,114 @@ class Child:
             self.on_exit()
 
 
+class _Channel:
+    """The worker's end of a socket to the launcher or to a parent."""
+
+    def __init__(self, ours: socket.socket, on_data: Callable[[bytes], None]) -> None:
+        """``on_data`` gets what arrives, and no bytes once the other end is closed."""
+        self.is_open = True
+        self._socket = ours
+        self._on_data = on_data
+        self._loop = asyncio.get_running_loop()
+        self._is_writable = asyncio.Event()
+        ours.setblocking(False)
+        self._loop.add_reader(ours.fileno(), self.receive)
+
+    async def send(self, data: bytes, descriptors: Sequence[int]) -> None:
+        """One caller at a time. Raises OSError."""
+        while data:
+            try:
+                sent = socket.send_fds(self._socket, [data], descriptors) if descriptors else self._socket.send(data)
+            except BlockingIOError:
+                await self._writable()
+            else:
+                data, descriptors = data[sent:], ()
+
+    def receive(self) -> None:
+        try:
+            data = self._socket.recv(fork_server.EVENT.size * 2)
+        except BlockingIOError:
+            return
+        except ConnectionError:
+            data = b""
+        self._on_data(data)
+
+    def close(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            self._loop.remove_reader(self._socket.fileno())
+            self._loop.remove_writer(self._socket.fileno())
+            self._socket.close()
+            self._is_writable.set()
+
+    async def _writable(self) -> None:
+        self._is_writable.clear()
+        self._loop.add_writer(self._socket.fileno(), self._is_writable.set)
+        try:
+            await self._is_writable.wait()
+        finally:
+            if self.is_open:
+                self._loop.remove_writer(self._socket.fileno())
+
+
+class _Parent:
+    """A fork of the launcher, which runs one program at a time."""
+
+    def __init__(self, ours: socket.socket, busy: set[_Parent], idle: list[_Parent]) -> None:
+        """It keeps itself in ``busy`` while it has a program, and then in ``idle`` until it has another or ends."""
+        self.channel = _Channel(ours, self._handle)
+        self._busy, self._idle = busy, idle
+        self._child: Child | None = None
+        self._received = b""
+        idle.append(self)
+
+    async def run(self, child: Child, request: bytes, descriptors: Sequence[int]) -> None:
+        self._child = child
+        self._idle.remove(self)
+        self._busy.add(self)
+        try:
+            await self.channel.send(fork_server.REQUEST.pack(len(request)) + request, descriptors)
+        except BaseException:
+            self.end()  # It cannot recover from a partly sent request.
+            raise
+
+    def end(self, code: int = -signal.SIGKILL) -> None:
+        """Close the socket. A program counts as ended with ``code``: the kernel kills it when its parent dies."""
+        self.channel.close()
+        self._busy.discard(self)
+        if self in self._idle:
+            self._idle.remove(self)
+        child, self._child = self._child, None
+        if child is not None:
+            child.handle(fork_server.EXITED_WITH_ORPHANS, code, 0)
+
+    def _handle(self, data: bytes) -> None:
+        if not data:
+            return self.end()
+        data = self._received + data
+        whole = len(data) - len(data) % fork_server.EVENT.size
+        self._received = data[whole:]
+        for kind, value, parent in fork_server.EVENT.iter_unpack(data[:whole]):
+            if kind == fork_server.EXITED_WITH_ORPHANS:
+                self.end(value)
+            elif (child := self._child) is not None:
+                if kind == fork_server.EXITED:
+                    self._child = None
+                    self._busy.remove(self)
+                    self._idle.append(self)
+                child.handle(kind, value, parent)
+
+
 class Launcher:
     """The worker's connection to its launcher process, which is started on first use and again after a crash."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
-        self._channel: socket.socket | None = None
-        self._children: dict[int, Child] = {}
-        self._numbers = itertools.count()
-        self._received = b""
-        self._sending = asyncio.Lock()
-        self._is_writable = asyncio.Event()
+        self._channel: _Channel | None = None
+        self._busy: set[_Parent] = set()
+        self._idle: list[_Parent] = []
+        """There are never more parents than programs have run at the same time."""
+        self._forking = asyncio.Lock()
 
     async def spawn(
         self,
@@ -125,24 +221,17 @@ class Launcher:
         """
         request = {"command": command, "variables": variables, "directory": directory, "user": user, "groups": groups}
         body = json.dumps(request | {"is_of_plan": is_of_plan}, default=str).encode()
-        async with self._sending:
-            self._receive()  # Notices a launcher that has just died.
-            channel, number, child = self._channel or self._start(), next(self._numbers), Child()
-            self._children[number] = child
-            rest = fork_server.REQUEST.pack(number, len(body)) + body
-            try:
-                while rest:
-                    try:
-                        sent = socket.send_fds(channel, [rest], descriptors) if descriptors else channel.send(rest)
-                    except BlockingIOError:
-                        await self._writable(channel)
-                    else:
-                        rest, descriptors = rest[sent:], ()
-            except BaseException:
-                del self._children[number]
-                if not descriptors:  # The launcher cannot recover from a partly sent request.
-                    self._disconnect()
-                raise
+        child = Child(leads_session=not is_of_plan)
+        # Reading notices a process that has just died.
+        if self._channel is not None:
+            self._channel.receive()
+        while self._idle:
+            (parent := self._idle[-1]).channel.receive()
+            if parent.channel.is_open:
+                break
+        else:
+            parent = await self._fork_parent()
+        await parent.run(child, body, descriptors)
         return child
 
     async def close(self) -> None:
@@ -152,7 +241,16 @@ class Launcher:
         if process is not None:
             await asyncio.to_thread(process.wait)
 
-    def _start(self) -> socket.socket:
+    async def _fork_parent(self) -> _Parent:
+        ours, theirs = socket.socketpair()
+        with theirs, contextlib.ExitStack() as on_error:
+            on_error.callback(ours.close)
+            async with self._forking:
+                await (self._channel or self._start()).send(b"+", [theirs.fileno()])
+            on_error.pop_all()
+        return _Parent(ours, self._busy, self._idle)
+
+    def _start(self) -> _Channel:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -168,53 +266,20 @@ class Launcher:
                 start_new_session=True,
             )
             on_error.pop_all()
-        ours.setblocking(False)
-        asyncio.get_running_loop().add_reader(ours.fileno(), self._receive)
-        self._channel, self._received = ours, b""
-        return ours
+        self._channel = _Channel(ours, self._note_death)
+        return self._channel
 
-    async def _writable(self, channel: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        self._is_writable.clear()
-        loop.add_writer(channel.fileno(), self._is_writable.set)
-        try:
-            await self._is_writable.wait()
-        finally:
-            if channel is self._channel:
-                loop.remove_writer(channel.fileno())
-
-    def _receive(self) -> None:
-        if self._channel is None:
-            return
-        try:
-            data = self._channel.recv(READ_BYTES)
-        except BlockingIOError:
-            return
-        except ConnectionError:
-            data = b""
-        if not data:
-            logger.error("the launcher process died, which killed all running programs action=launcher_died")
-            self._disconnect()
-            return
-        data = self._received + data
-        whole = len(data) - len(data) % fork_server.EVENT.size
-        self._received = data[whole:]
-        for number, kind, value, session in fork_server.EVENT.iter_unpack(data[:whole]):
-            child = self._children.get(number) if kind == fork_server.STARTED else self._children.pop(number)
-            if child is not None:  # A start is reported after the exit if the session's leader was killed in between.
-                child.handle(kind, value, session)
+    def _note_death(self, data: bytes) -> None:
+        """The launcher never writes, so its socket is readable only at the end."""
+        logger.error("the launcher process died, which killed all running programs action=launcher_died")
+        self._disconnect()
 
     def _disconnect(self) -> None:
         if self._channel is not None:
-            loop = asyncio.get_running_loop()
-            loop.remove_reader(self._channel.fileno())
-            loop.remove_writer(self._channel.fileno())
             self._channel.close()
             self._channel = None
-            self._is_writable.set()
-        children, self._children = self._children, {}
-        for child in children.values():
-            child.handle(fork_server.EXITED_WITH_ORPHANS, -signal.SIGKILL, 0)
+        for parent in (*self._busy, *self._idle):
+            parent.end()
 
 
 class PipeReader:
@@ -296,8 +361,8 @@ class PipeWriter:
             asyncio.get_running_loop().remove_writer(descriptor)
 
 
-def session_members(*pids: int) -> set[psutil.Process]:
-    """The processes in the sessions that ``pids`` lead or led, and their descendants.
+def session_members(*pids: int, spared: int | None = None) -> set[psutil.Process]:
+    """The processes in the sessions that ``pids`` lead or led, and their descendants, but not through ``spared``.
 
     The process group is not enough: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
     """
@@ -305,7 +370,7 @@ def session_members(*pids: int) -> set[psutil.Process]:
     for other in psutil.pids():
         with contextlib.suppress(OSError):
             sessions[other] = os.getsid(other)
-    members = [other for other, session in sessions.items() if session in pids]
+    members = [other for other, session in sessions.items() if session in pids and other != spared]
     children: dict[int, list[int]] = {}
     # One pass over all processes. ``Process.children`` would make one for each member.
     for other in sessions.keys() - members if members else ():
