@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from ringraft.worker.leases.speeds import Speeds
 
-AHEAD_S: Final = 0.15
+AHEAD_S: Final = 0.25
 """Seconds of work to claim ahead, in addition to the round-trip time of a claim."""
 ROUND_TRIP_S_MAX: Final = 0.25
 AHEAD_MIN: Final = 4

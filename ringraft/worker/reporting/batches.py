@@ -19,7 +19,7 @@ from ringraft.worker.reporting.spool import Spooled
 
 logger = logging.getLogger(__name__)
 
-LINGER_S: Final = 0.04
+LINGER_S: Final = 0.1
 """The longest time that a start or report waits for others to share its batch."""
 BATCH_ITEMS_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 256 << 10
