@@ -27,6 +27,7 @@ from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.files import trainer_state, window
 from ringraft.worker.files.cache import Cache
+from ringraft.worker.files.directories import Spares
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
@@ -210,6 +211,7 @@ class Worker:
             failover=SetupFailover(node_id, client),
             processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),
             item_directories=ItemDirectories(self._runs_dir),
+            spares=Spares(),
             runs_dir=self._runs_dir,
             output_dir=self._data_dir / OUTPUT_DIRECTORY,
             context=self._context,
@@ -286,6 +288,7 @@ class Worker:
         await self._services.batches.close()
         await self._services.processes.close()
         await self._launcher.close()
+        await self._services.spares.clear()
         await self._reports.close()
         self._disk.shutdown()
         self._phase = "stopped"
@@ -361,6 +364,7 @@ class Worker:
             group.create_task(renewing, name="renew")
             group.create_task(self._services.shared_inputs.run(), name="shared-inputs")
             group.create_task(self._services.cache.run(), name="cache")
+            group.create_task(self._services.spares.run(), name="spares")
             group.create_task(self._tidy_loop(), name="tidy")
             prefetching = prefetch_models(
                 self._slots.selfplay_inputs, self._node.cluster, self._staging, every_s=self._node.poll_s

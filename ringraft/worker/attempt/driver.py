@@ -47,9 +47,10 @@ from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_cod
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoint_choice import without_diverged
 from ringraft.worker.files.checkpoints import Checkpoints
+from ringraft.worker.files.directories import Directories, Spares
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.partial_artifacts import keep_partial
-from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
+from ringraft.worker.files.scratch import has_entries, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.suspects import suspect_in
@@ -115,6 +116,7 @@ class Services:
     failover: SetupFailover
     processes: WarmPool
     item_directories: ItemDirectories
+    spares: Spares
     runs_dir: Path
     output_dir: Path
     context: Callable[[str, Path | None], RunContext]
@@ -375,8 +377,10 @@ class Attempt:
         item, executor, services, note = self._item, self._executor, self._services, self._log.note
         if (timeout_s := item.get("timeout_s")) is not None:
             self._closers.append(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
-        directory = await services.item_directories.take(self.work_id, self.token)
-        self._context = replace(self._context, checkpoint=directory)
+        # The worker must not prepare a directory that another user can already write to.
+        directories = Directories(services.spares if self._is_short and self._context.user is None else None)
+        directory = await services.item_directories.take(self.work_id, self.token, directories)
+        self._context = replace(self._context, checkpoint=directory, directories=directories)
         self._checkpoints = Checkpoints(item, directory, self._context.user, services.staging, services.cluster, note)
         self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
@@ -613,9 +617,10 @@ class Attempt:
             if verb is not None:
                 await services.reports.put(verb, self.work_id, self.token, body)
         # Remove the directory last: it holds the only copy of the result until the report is spooled.
-        if not is_reused and not (is_batched and remove_if_small(self.directory)):
+        directories, is_unused = self._context.directories, self._process is not None and not self._process.may_linger
+        if not is_reused and not (is_batched and directories.remove_quickly(self.directory, is_unused=is_unused)):
             await services.reports.on_disk(remove_tree, self.directory)
-        await services.item_directories.remove(self.work_id, self.token)
+        await services.item_directories.remove(self.work_id, self.token, directories, is_unused=is_unused)
 
 
 STEPS: Final[dict[Phase, Callable[[Attempt], Awaitable[Outcome | None]]]] = {

@@ -7,17 +7,24 @@ neither inside the attempt's directory nor a link, and two attempts of an item o
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from pathlib import Path
 from typing import Final
 
-from ringraft.worker.files.scratch import in_thread, remove_if_small, remove_tree
+from ringraft.worker.files.directories import Directories
+from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.task import CHECKPOINT_DIRECTORY
 
 SUFFIX: Final = ".item"
 
 
 def checkpoint_path(runs: Path, work_id: str) -> Path:
-    return runs / f"_{work_id}{SUFFIX}" / CHECKPOINT_DIRECTORY
+    return _parent_path(runs, work_id) / CHECKPOINT_DIRECTORY
+
+
+def _parent_path(runs: Path, work_id: str) -> Path:
+    return runs / f"_{work_id}{SUFFIX}"
 
 
 class ItemDirectories:
@@ -29,30 +36,26 @@ class ItemDirectories:
         """The token of the attempt that uses each item's directory."""
         self._released = asyncio.Event()
 
-    async def take(self, work_id: str, token: int) -> Path:
+    async def take(self, work_id: str, token: int, directories: Directories) -> Path:
         """Wait until an earlier attempt has ended, and return the empty checkpoint directory. Raises OSError."""
         while work_id in self._holders:
             self._released.clear()
             await self._released.wait()
         self._holders[work_id] = token
-        parent = self._path(work_id)
-        try:
-            parent.mkdir(mode=0o700)
-        except FileExistsError:
-            await in_thread(remove_tree, parent)
-            parent.mkdir(mode=0o700, exist_ok=True)
-        (parent / CHECKPOINT_DIRECTORY).mkdir()
-        return parent / CHECKPOINT_DIRECTORY
+        parent = _parent_path(self._runs, work_id)
+        path = parent / CHECKPOINT_DIRECTORY
+        if os.path.lexists(parent) and not await in_thread(remove_tree, parent) and os.path.lexists(path):  # noqa: ASYNC240
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        directories.make(parent, ((CHECKPOINT_DIRECTORY, 0o777),))
+        return path
 
-    async def remove(self, work_id: str, token: int) -> None:
+    async def remove(self, work_id: str, token: int, directories: Directories, *, is_unused: bool) -> None:
         """Remove the directory if this attempt has it."""
-        if self._holders.get(work_id) == token and not remove_if_small(self._path(work_id)):
-            await in_thread(remove_tree, self._path(work_id))
+        parent = _parent_path(self._runs, work_id)
+        if self._holders.get(work_id) == token and not directories.remove_quickly(parent, is_unused=is_unused):
+            await in_thread(remove_tree, parent)
 
     def release(self, work_id: str, token: int) -> None:
         if self._holders.get(work_id) == token:
             del self._holders[work_id]
             self._released.set()
-
-    def _path(self, work_id: str) -> Path:
-        return checkpoint_path(self._runs, work_id).parent

@@ -37,11 +37,10 @@ def make_short_link(directory: Path) -> Path | None:
     return None
 
 
-def remove_link(link: Path | None) -> None:
+def remove_link(link: Path) -> None:
     """Remove a link that ``make_short_link`` returned."""
-    if link is not None:
-        with contextlib.suppress(OSError):
-            link.unlink()
+    with contextlib.suppress(OSError):
+        link.unlink()
 
 
 def remove_short_links(runs: Path) -> None:
@@ -63,7 +62,7 @@ async def in_thread(function: Callable[..., T], *arguments: object) -> T:
         raise
 
 
-def has_entries(directory: Path) -> bool:
+def has_entries(directory: Path | str) -> bool:
     """Return False if ``directory`` is an empty directory, and True otherwise, including on errors."""
     try:
         with os.scandir(directory) as entries:
@@ -78,29 +77,47 @@ def remove_if_small(path: Path) -> bool:
     This is quick enough for the event loop. After False, ``remove_tree`` removes the rest.
     """
     try:
-        _remove_small(None, str(path), iter(range(SMALL_ENTRIES_MAX)))
+        _clear_small(None, str(path), iter(range(SMALL_ENTRIES_MAX)))
+        os.rmdir(path)
     except OSError:
         return not os.path.lexists(path)
     return True
 
 
-def _remove_small(parent: int | None, name: str, allowance: Iterator[int]) -> None:
+def clear_if_small(path: str, is_kept: Callable[[os.DirEntry[str]], bool]) -> bool:
+    """Like ``remove_if_small``, but keep the directory and the chosen entries. Returns whether the others are gone."""
+    try:
+        _clear_small(None, path, iter(range(SMALL_ENTRIES_MAX)), is_kept)
+    except OSError:
+        return False
+    return True
+
+
+def _clear_small(
+    parent: int | None, name: str, allowance: Iterator[int], is_kept: Callable[[os.DirEntry[str]], bool] | None = None
+) -> None:
     directory = os.open(name, DIRECTORY_FLAGS, dir_fd=parent)
     try:
         with os.scandir(directory) as entries:
-            for entry, _ in zip(entries, allowance, strict=False):
+            for entry in entries:
+                if next(allowance, None) is None:
+                    raise OSError(errno.ENOTEMPTY, "too many entries")
+                if is_kept is not None and is_kept(entry):
+                    continue
                 if entry.is_dir(follow_symlinks=False):
                     try:
                         os.rmdir(entry.name, dir_fd=directory)
                     except OSError as error:
                         if error.errno != errno.ENOTEMPTY:  # A mount point gives EBUSY, so it is never entered.
                             raise
-                        _remove_small(directory, entry.name, allowance)
+                        _clear_small(directory, entry.name, allowance)
+                        os.rmdir(entry.name, dir_fd=directory)
                 elif entry.stat(follow_symlinks=False).st_size <= SMALL_BYTES_MAX:
                     os.unlink(entry.name, dir_fd=directory)
+                else:
+                    raise OSError(errno.ENOTEMPTY, "a large file")
     finally:
         os.close(directory)
-    os.rmdir(name, dir_fd=parent)
 
 
 def remove_tree(path: Path) -> bool:

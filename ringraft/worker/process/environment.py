@@ -13,7 +13,6 @@ from typing import Any, Final
 from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.worker.executors import Executor
 from ringraft.worker.inherited import inherited, search_path
-from ringraft.worker.machine.user import User
 from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
@@ -46,10 +45,10 @@ def environment(
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
         "PATH": path,
         "HOME": str(context.home),
-        **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
+        **dict.fromkeys(("USER", "LOGNAME"), _name_of(os.geteuid()) if context.user is None else context.user.name),
         "PWD": str(context.scratch),
         "LANG": "C.UTF-8",
-        "TMPDIR": str((link or context.run) / TEMPORARY_DIRECTORY),
+        "TMPDIR": f"{link or context.run}/{TEMPORARY_DIRECTORY}",
         "PYTHONUNBUFFERED": "1",
         "PYTHONHASHSEED": "0",
         **thread_counts(cpus),
@@ -116,11 +115,10 @@ def thread_counts(cpus: float | None) -> dict[str, str]:
     return dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(max(1, int(cpus or 1))))
 
 
-def user_name(user: User | None) -> str:
+@functools.lru_cache(maxsize=1)
+def _name_of(uid: int) -> str:
     """The name for ``USER``. A container's uid may have no passwd entry, and ``getpass.getuser()`` raises then."""
-    if user is not None:
-        return user.name
     try:
-        return pwd.getpwuid(os.geteuid()).pw_name
+        return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return str(os.geteuid())
+        return str(uid)

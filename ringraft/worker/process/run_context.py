@@ -6,10 +6,12 @@ import os
 import stat
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 from ringraft.worker.files.artifacts import Sources
+from ringraft.worker.files.directories import Directories
 from ringraft.worker.files.workdir import Prepared
 from ringraft.worker.machine.user import User
 from ringraft.worker.process.cgroups import Groups
@@ -22,7 +24,7 @@ INPUTS_DIRECTORY: Final = "inputs"
 TEMPORARY_DIRECTORY: Final = "tmp"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RunContext:
     """The directories, Unix user and cgroups of an attempt's process."""
 
@@ -55,6 +57,7 @@ class RunContext:
     """Whether to watch if the commands of a plan open their inputs."""
     unenforced_limits: str | None = None
     """The limits that were set for items and need ``groups``, with the reason why there are none."""
+    directories: Directories = field(default_factory=Directories)
 
     @property
     def checkpoint_dir(self) -> Path:
@@ -74,19 +77,23 @@ class RunContext:
     def uid(self) -> int | None:
         return None if self.user is None else self.user.uid
 
-    @property
+    @cached_property
     def scratch(self) -> Path:
         """The program's working directory. It is separate from ``run``, so that file names cannot collide."""
         return self.workdir or self.run / SCRATCH_DIRECTORY
 
+    @cached_property
+    def own_home(self) -> Path | None:
+        """The home directory of the program's user, if that user can write there."""
+        return _writable_home(self.user)
+
     @property
     def home(self) -> Path:
         """The program's ``HOME``."""
-        return writable_home(self.user) or self.spare_home or self.run / "home"
+        return self.own_home or self.spare_home or self.run / "home"
 
 
-def writable_home(user: User | None) -> Path | None:
-    """The home directory of the user that programs run as, if that user can write there."""
+def _writable_home(user: User | None) -> Path | None:
     home = Path(os.path.expanduser("~") if user is None else user.home)
     if not (home.is_absolute() and os.path.isdir(home) and os.access(home, os.W_OK | os.X_OK)):
         return None

@@ -39,10 +39,9 @@ from ringraft.worker.process.run_context import (
     SCRATCH_DIRECTORY,
     TEMPORARY_DIRECTORY,
     RunContext,
-    writable_home,
 )
 from ringraft.worker.reporting.logs import printable
-from ringraft.worker.task import METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 
 logger = logging.getLogger(__name__)
 
@@ -84,9 +83,8 @@ def attempt_of(item: Mapping[str, Any]) -> int:
 
 def prepare_process(context: RunContext) -> None:
     """Create the directories that a process needs: its working directory, ``TMPDIR`` and ``HOME``."""
-    make_directories(context)
-    (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
-    if writable_home(context.user) is None:
+    make_directories(context, (TEMPORARY_DIRECTORY, 0o700))
+    if context.own_home is None:
         context.home.mkdir(mode=0o700, exist_ok=True)
         restore_access(context.home)
         if context.user is not None:
@@ -94,12 +92,14 @@ def prepare_process(context: RunContext) -> None:
             context.home.chmod(0o700)
 
 
-def make_directories(context: RunContext) -> None:
-    """Create the attempt's directory, with its scratch and checkpoint directories."""
-    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
-    context.scratch.mkdir(exist_ok=True)
-    if context.checkpoint is None:
-        context.checkpoint_dir.mkdir(exist_ok=True)
+def make_directories(context: RunContext, *more: tuple[str, int]) -> None:
+    """Create the attempt's directory, with its scratch, checkpoint and output directories unless they are elsewhere."""
+    is_inside = {
+        SCRATCH_DIRECTORY: context.workdir is None,
+        CHECKPOINT_DIRECTORY: context.checkpoint is None,
+        COLLECTED_DIRECTORY: context.collects,
+    }
+    context.directories.make(context.run, (*((name, 0o777) for name in is_inside if is_inside[name]), *more))
 
 
 async def prepare_item(
@@ -198,7 +198,8 @@ def checked_result(value: Mapping[str, Any]) -> Finished | AttemptFailure:
     try:
         fields = {name: storable(field, name) for name, field in value.items()}
         for name in ("result", "artifacts"):
-            check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
+            if field := fields.get(name):
+                check_size(field, name, PAYLOAD_BYTES_MAX, len(msgpack.packb(field)))
     except NotStorable as error:
         return AttemptFailure(printable(str(error), ERROR_CHARS_MAX), False)
     if _spawns_command(fields):

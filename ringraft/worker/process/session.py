@@ -18,7 +18,7 @@ import psutil
 
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.worker.executors import Executor
-from ringraft.worker.files.scratch import make_short_link, remove_link
+from ringraft.worker.files.scratch import make_short_link
 from ringraft.worker.plan import Command
 from ringraft.worker.process.answers import Answers
 from ringraft.worker.process.cgroups import Group
@@ -48,15 +48,17 @@ class Session:
 
     child: Child
 
-    def __init__(self, directory: Path, log: ItemLog, *, is_warm: bool) -> None:
+    def __init__(self, context: RunContext, log: ItemLog, *, is_warm: bool) -> None:
         self.log: ItemLog | None = log
         """The log of the current item. Output between items is dropped."""
         self.has_printed = False
         """True if the current item has written to its log."""
         self.output_bytes = 0
         """The size of the current item's standard output, if it may have answers."""
+        self.is_gone = False
+        """True once the process has exited, if it has left none running."""
         self.on_exit: Callable[[], None] | None = None
-        self._directory = directory
+        self._context = context
         self._is_warm = is_warm
         self._answers = Answers(self._write_log if is_warm else lambda text: None)
         self._changed = asyncio.Event()
@@ -88,7 +90,7 @@ class Session:
             flags, module = ("-P", "-s") if user else ("-P",), "warm_entry" if stdin is None else "entry"
             arguments = (sys.executable, *flags, "-m", f"{__package__}.{module}", str(context.run), user or "")
             user = None
-        session = cls(context.run, log, is_warm=stdin is None)
+        session = cls(context, log, is_warm=stdin is None)
         try:
             with contextlib.ExitStack() as theirs:
                 streams = session._open_streams(stdin, theirs, has_answers=stdin is None or command is not None)
@@ -155,6 +157,7 @@ class Session:
             except asyncio.CancelledError:
                 self._close()
                 raise
+        self.is_gone = not self.child.has_orphans
         try:
             is_read = len(self._readers) > 1
             if is_read:  # The result may still be on its way through a child, as after ``exec > >(tee log)``.
@@ -273,7 +276,8 @@ class Session:
             reader.close()
         if self._recording is not None:
             self._recording.cancel()
-        remove_link(self._link)
+        if self._link is not None:
+            self._context.directories.remove_link(self._link)
         self._link = None
 
     def _record(self) -> None:
@@ -286,8 +290,8 @@ class Session:
             record = _identity(self.child.session) | {"boot_s": psutil.boot_time()}
             if self.child.pid != self.child.session:
                 record["command"] = _identity(self.child.pid)
-            (self._directory / PROCESS_FILE).unlink(missing_ok=True)  # That of the plan's previous command.
-            write_new(self._directory / PROCESS_FILE, json.dumps(record))
+            (self._context.run / PROCESS_FILE).unlink(missing_ok=True)  # That of the plan's previous command.
+            write_new(self._context.run / PROCESS_FILE, json.dumps(record))
 
 
 def _identity(pid: int) -> dict[str, Any]:

@@ -72,6 +72,8 @@ class Program:
         """``item`` is in the API's format. ``gpus`` are the ids of the visible GPUs, or None for all."""
         self.context = context
         """Its ``scratch`` is the working directory, which relative paths in the result refer to."""
+        self.may_linger = False
+        """Whether a process of the attempt is warm, or has outlived its command."""
         self._executor = executor
         self._item = item
         self._is_training = item["work_type"] == divergence.TRAINING_TYPE
@@ -249,6 +251,7 @@ class Program:
             session = self._session
             assert session is not None
             code = await session.wait()
+            self.may_linger |= not session.is_gone
             if self._warm is not None and (answers := session.take_answers()):
                 answer = interpret(answers, self._item["work_id"])
                 # A process is reusable after an error that it reported itself, but not after a protocol error.

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.worker.executors import Executor
+from ringraft.worker.files.directories import Directories
 from ringraft.worker.files.opened import Opened
 from ringraft.worker.files.scratch import remove_if_small, remove_tree
 from ringraft.worker.machine.gpus import Gpus
@@ -131,7 +132,8 @@ class WarmPool:
         await self._free_gpus(gpus, key)
         if (process := self._take(key)) is None:
             directory = context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
-            process = Warm(self, key, executor, replace(context, run=directory, checkpoint=None), gpus, share)
+            own = replace(context, run=directory, checkpoint=None, directories=Directories())
+            process = Warm(self, key, executor, own, gpus, share)
         try:
             if not _reuse_directory(process, context):
                 make_directories(context)
