@@ -599,9 +599,10 @@ class Pools(Duty):
                 detail = f"pool {name} cannot use {record.order.site} {self.text_of(poll.error)}"
                 yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show, is_passing)
         elif verdict is not None and verdict.code == "provider":
-            # A machine of another account is told of by its own pool, and only after two lists.
-            if not (site.listings and self.uncovered(record.order, site.listings[-1])):
-                yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {verdict.detail}", show)
+            # The verdict may still be that of a failed call, whose repeat has succeeded since the last round. A
+            # machine of another account is told of by its own pool, and only after two lists.
+            if why := self.unreachable(pool_of(record.order).spec.provider):
+                yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {why}", show)
         elif verdict is not None and verdict.code == "no_offer":
             if watch.vain_ms(now_ms) >= LASTING_MS:
                 detail = f"pool {name} is needed, but {verdict.detail}"

@@ -13,6 +13,7 @@ from ringraft.state.records import CampaignOrder
 from ringraft.state.waiting.stuck import why_waits
 from tests.pools.world import simulated
 from tests.state.support import new_item
+from tests.waiting import advance
 from tests.wording import Naming
 
 SLURM = {"provider": "slurm", "gpu": None, "image": None, "price_max_per_hour": None}
@@ -231,6 +232,30 @@ async def test_no_offer_at_the_price_names_the_cheapest_and_becomes_a_problem(wo
     assert not world.problems()
     await world.after(60)
     assert list(world.problems()) == ["pool_no_offer"]
+
+
+@simulated
+async def test_a_short_outage_is_no_problem_also_between_its_end_and_the_next_round(world):
+    world.market.refusing["list"] = ProviderError(Cause.UNAVAILABLE, "502 Bad Gateway")
+    world.add_pool()
+    world.add()
+    await world.after(5)
+    assert world.verdict().code == "provider"
+    world.market.refusing.clear()
+    for _ in range(300):
+        await advance(0.05)
+        assert not world.problems()
+    assert world.market.live()
+
+
+@simulated
+async def test_a_pool_whose_machines_could_never_join_is_an_urgent_problem(world):
+    world.add_pool()
+    world.add()
+    world.leader.duty.unreachable = lambda provider: "no voter has a public address"
+    await world.after(5)
+    problem = world.problems()["pool_provider"]
+    assert problem.is_urgent and "no voter has a public address" in problem.detail
 
 
 @simulated
