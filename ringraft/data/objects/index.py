@@ -237,7 +237,8 @@ class Index:
         """Replace the stale shards by what the store has now, and begin no more after ``for_s``. Raises StoreFault."""
         until_s, turn = time.monotonic() + for_s, asyncio.Lock()
         listed = {int(name, 16) for name in await bucket.folders(f"{self.folder}/files") if SHARD.match(name)}
-        self._stale = {one for one in self._stale if one in listed or self._shards[one].count}
+        filled = {number for number, shard in enumerate(self._shards) if shard.count or shard.rows}
+        self._stale &= listed | filled
         left = iter(sorted(self._stale))
 
         async def list_some() -> None:

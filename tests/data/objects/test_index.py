@@ -110,3 +110,13 @@ async def test_a_shard_is_listed_again_when_many_files_are_new_or_its_names_are_
     (tmp_path / "i").unlink()
     await index.list(bucket)
     assert len(await found_in(index, 100, 0)) == 5
+
+
+async def test_a_listing_frees_a_shard_whose_files_are_all_gone(tmp_path):
+    bucket, index = Listed(), Index("f", tmp_path / "i/f")
+    for entry in (Entry(1, 1), None):
+        bucket.put(name_of(0), entry)
+        index.set(name_of(0), entry)
+        index.outdate()
+        await index.list(bucket)
+    assert index.memory_bytes == 0 and not list((tmp_path / "i/f").iterdir())
