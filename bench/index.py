@@ -5,7 +5,8 @@
 
 Each size runs in a new process, as after a failover. The bucket's listing is simulated, and so are the volumes' files.
 Every file is a game, of which a seventeenth is listed in the state, and a hundredth is beyond ``data.games_bytes_max``.
-A step is the CPU time of the event loop's thread in one turn of the loop. Memory is the growth of the resident set.
+A step is the CPU time of the event loop's thread in one turn of the loop. Memory is the growth of the resident set,
+and its peak is the kernel's high-water mark. The second round is a collection after a new listing and a new volume.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import msgpack
-import psutil
 
 from chaos.machine import machine_line
 from ringraft.data import volumes as volume_files
@@ -93,16 +93,20 @@ def volume_bytes() -> tuple[int, float, float]:
     return number, len(volume_files.packed(made)) / number, len(summing.packed()) / number
 
 
+def _status_bytes(name: str) -> int:
+    return 1024 * int(Path("/proc/self/status").read_text().partition(f"{name}:")[2].split()[0])
+
+
 class Meter:
     """Measures each phase, and the growth of the memory."""
 
     def __init__(self) -> None:
         self.rows: dict[str, str] = {}
-        self._process = psutil.Process()
-        self._before = self._process.memory_info().rss
+        self._before = _status_bytes("VmRSS")
 
-    def grown(self) -> int:
-        return int(self._process.memory_info().rss - self._before)
+    def note_memory(self, label: str) -> None:
+        now, peak = ((_status_bytes(name) - self._before) / 1e6 for name in ("VmRSS", "VmHWM"))
+        self.rows[f"{label}: now, peak"] = f"{now:.1f}, {peak:.1f} MB"
 
     async def phase(self, label: str, work: Coroutine[Any, Any, T]) -> T:
         task, step_s, begun_s = asyncio.create_task(work), 0.0, time.process_time()
@@ -152,12 +156,19 @@ async def measure(count: int, directory: Path) -> dict[str, str]:
     gc.freeze()
     meter, index, ages = Meter(), Index("f", directory / "index/f"), GameAges()
     await meter.phase("Listing the bucket", index.list(Simulated(count)))
-    meter.rows["Memory of the index"] = f"{meter.grown() / 1e6:.1f} MB"
+    meter.note_memory("Memory of the index")
     volumes = await meter.phase("Reading the volumes", digests(ages, directory / "digests", sealed))
     games = await meter.phase("Sorting the games", ages.games(listed, volumes, (count - expired) * FILE_BYTES, ()))
     found = await meter.phase("Searching", search(index, Retention(30 * DAY_S, {}, frozenset(), 30 * DAY_S, games)))
     assert (len(index), found) == (count, expired), (len(index), found)
-    meter.rows["Memory with the games"] = f"{meter.grown() / 1e6:.1f} MB"
+    meter.note_memory("Memory with the games")
+    del games
+    index.outdate()
+    await index.list(Simulated(count))
+    ages.clear()
+    games = await ages.games(listed, volumes, (count - expired) * FILE_BYTES, ())
+    await search(index, Retention(30 * DAY_S, {}, frozenset(), 30 * DAY_S, games))
+    meter.note_memory("After a second round")
     on_disk = await asyncio.to_thread(lambda: sum(one.stat().st_size for one in directory.rglob("*") if one.is_file()))
     return meter.rows | {"The leader's disk": f"{on_disk / 1e6:.1f} MB"}
 

@@ -7,9 +7,10 @@
 
 Each model is 3 Elo stronger than the one before. It plays a gate and four rating matches, against the earlier models
 that a loop keeps for that, or with ``--opponents any`` against any earlier ones, which is the slowest case. Every 100
-generations the experiments play each other. The stall is the longest delay of a timer of 1 ms. The first fit also reads
-all results and imports NumPy. ``--items`` splits each match into so many results. ``--sizes`` also measures the memory
-that the ratings keep, and the result tables' share of the database.
+generations the experiments play each other. The stall is the longest delay of a timer of 1 ms. If this process used far
+less CPU time during it, the thread that held the GIL was waiting for a core. The first fit also reads all results and
+imports NumPy. ``--items`` splits each match into so many results. ``--sizes`` also measures the memory that the ratings
+keep, and the result tables' share of the database.
 """
 
 from __future__ import annotations
@@ -86,15 +87,15 @@ def results_of(
 
 
 async def timed(name: str, work: Awaitable[object]) -> None:
-    start_s, start_cpu_s, stall_s = time.perf_counter(), time.process_time(), 0.0
+    start_s, start_cpu_s, longest = time.perf_counter(), time.process_time(), (0.0, 0.0)
     task = asyncio.ensure_future(work)
     while not task.done():
-        before_s = time.perf_counter()
+        before_s, before_cpu_s = time.perf_counter(), time.process_time()
         await asyncio.sleep(TIMER_S)
-        stall_s = max(stall_s, time.perf_counter() - before_s - TIMER_S)
+        longest = max(longest, (time.perf_counter() - before_s - TIMER_S, time.process_time() - before_cpu_s))
     await task
     wall_s, cpu_s = time.perf_counter() - start_s, time.process_time() - start_cpu_s
-    print(f"{name:<24}{wall_s:>10.2f}{cpu_s:>10.2f}{1000 * stall_s:>20.0f}", flush=True)
+    print(f"{name:<24}{wall_s:>10.2f}{cpu_s:>10.2f}{1000 * longest[0]:>20.0f}{1000 * longest[1]:>12.0f}", flush=True)
 
 
 async def measure(played: Sequence[GameResult], truth: Mapping[str, float], directory: Path, *, sizes: bool) -> None:
@@ -103,7 +104,7 @@ async def measure(played: Sequence[GameResult], truth: Mapping[str, float], dire
     results = Results(archive)
     empty_bytes = await archive.read(_database_bytes)
     await results.add(played[:-NEW_RESULTS])
-    print(f"{'':<24}{'seconds':>10}{'CPU':>10}{'longest stall in ms':>20}")
+    print(f"{'':<24}{'seconds':>10}{'CPU':>10}{'longest stall in ms':>20}{'CPU in it':>12}")
     await timed("idle", asyncio.sleep(1))
     await timed("after a restart", results.leaderboard(CONFIG))
     for result in played[-NEW_RESULTS:]:
