@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
+from chaos.live.webhook import webhook
 from chaos.providers.server import stand_in
 from tests.integration.cluster import files_containing
 from tests.integration.loops import SECRET, SECURED, Loops
-from tests.receivers import webhook
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.long

@@ -10,11 +10,12 @@ import subprocess
 
 import pytest
 
+from chaos.live.webhook import webhook
 from chaos.providers.server import stand_in
 from tests import forking
 from tests.integration.cluster import files_containing
 from tests.integration.loops import SECRET, SECURED, Loops
-from tests.receivers import mailbox, webhook
+from tests.mail_server import mailbox
 from tests.waiting import eventually
 
 BROKEN = "echo the engine is missing @everyone >&2; exit 1"

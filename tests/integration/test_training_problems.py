@@ -5,8 +5,8 @@ import json
 import pytest
 import yaml
 
+from chaos.live.webhook import webhook
 from tests.integration.loops import SECRET, SECURED, Loops
-from tests.receivers import webhook
 from tests.waiting import eventually
 
 GOOD = {

@@ -6,8 +6,9 @@ import socket
 import pytest
 import requests
 
+from chaos.live.webhook import webhook
 from ringraft.duties.notify.apprise_process import BREAK, answer
-from tests.receivers import mailbox, webhook
+from tests.mail_server import mailbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")
 HOSTILE = "<!channel> <@U1> @everyone x@here *b* [x](http://e) <b>h</b> ``` \x1b[31mred\r\nBcc: eve@example.com"
