@@ -6,7 +6,7 @@ pid}``. A held node waits for SIGCONT, and ``groups`` are the control groups tha
 reported as ``{"ended": pid, "code": exit code or -signal}``. All nodes end with the server.
 
 ``--mutant`` names a bug from ``chaos.mutants`` to plant in every node. ``--package`` is a directory whose ``ringraft``
-is used instead of this checkout's.
+is used instead of this checkout's. ``--prepare`` is a module whose function ``prepare`` runs before the first fork.
 """
 
 from __future__ import annotations
@@ -89,11 +89,14 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--mutant")
     parser.add_argument("--package")
+    parser.add_argument("--prepare")
     options = parser.parse_args()
     if options.package:
         sys.path.insert(0, options.package)
     # Import late, because the line above selects the build.
     importlib.import_module("ringraft.node.run")
+    if options.prepare:
+        importlib.import_module(options.prepare).prepare()
     planted: Any = contextlib.nullcontext()
     if options.mutant:
         planted = importlib.import_module("chaos.mutants.catalogue").MUTANTS[options.mutant].planted()

@@ -40,14 +40,17 @@ class ForkServer:
         package: Path | None = None,
         wrapper: Iterable[str] = (),
         variables: Mapping[str, str] | None = None,
+        prepare: str | None = None,
     ) -> None:
         """``mutant`` names a bug to plant in every node. ``package`` is a directory with another build.
 
         ``wrapper`` is a command prefix, for example to enter a namespace. ``variables`` are added to the environment.
+        ``prepare`` names a module whose function ``prepare`` changes every node.
         """
         self._command = [*wrapper, sys.executable, "-m", "chaos.live.fork_server"]
         self._command += ["--mutant", mutant] if mutant else []
         self._command += ["--package", str(package)] if package else []
+        self._command += ["--prepare", prepare] if prepare else []
         self._variables = dict(variables or {})
         self._process: asyncio.subprocess.Process
         self._reader: asyncio.Task[None]

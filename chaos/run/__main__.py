@@ -36,6 +36,7 @@ from chaos.run.plan import ENVIRONMENTS, FAULTS, MODES, WORKLOADS, RunPlan
 from chaos.run.progress import ProgressDisplay
 from chaos.run.runner import Runner
 from chaos.run.shrink import shrink as find_shortest
+from chaos.run.soak.command import soak
 from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, rows, run_all, store_plans
 from chaos.run.table import bugs, render
 
@@ -71,6 +72,8 @@ def _names(known: tuple[str, ...]) -> Callable[[click.Context, click.Parameter, 
 def main() -> None:
     """Inject faults into a real cluster and check that nothing is lost."""
 
+
+main.add_command(soak)
 
 report_option = click.option("--report", type=click.Path(path_type=Path), help="Write the HTML report to this file.")
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")

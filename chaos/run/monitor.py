@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 import aiohttp
 
+from chaos.checkers.leaks import ResourceUsage
 from chaos.checkers.logs import FaultLog
 from chaos.live.starvation import waited_s
 from chaos.nemesis.base import ExpectedFailure
@@ -66,6 +67,9 @@ class UsageSample:
     fds: int
     threads: int
     tasks: int | None
+
+    def held(self) -> ResourceUsage:
+        return ResourceUsage(self.node, self.pid, self.rss_bytes, self.fds, self.threads, self.tasks)
 
 
 @dataclass(slots=True)

@@ -302,9 +302,9 @@ class Runner:
     async def _check_leaks(self, monitor: Monitor, baseline: _Baseline, items: int, deadline: LoadAwareTimeout) -> None:
         """Wait until resource usage is back at its baseline, and report a leak if it does not return in time."""
         self._enter("rest")
-        before = [_held(usage) for usage in baseline.usages]
+        before = [usage.held() for usage in baseline.usages]
         while True:
-            leaked = leaks.check(before, [_held(usage) for usage in await monitor.sample_usage()], items)
+            leaked = leaks.check(before, [usage.held() for usage in await monitor.sample_usage()], items)
             if not leaked or deadline.is_over():
                 break
             await asyncio.sleep(1.0)
@@ -347,10 +347,6 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
         "store": FailingStore,
     }
     return [made[name]() for name in plan.workloads if name in made]
-
-
-def _held(usage: UsageSample) -> leaks.ResourceUsage:
-    return leaks.ResourceUsage(usage.node, usage.pid, usage.rss_bytes, usage.fds, usage.threads, usage.tasks)
 
 
 async def _first_failure(injecting: asyncio.Task[None], workload_tasks: list[asyncio.Task[None]]) -> None:

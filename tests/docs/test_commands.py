@@ -62,6 +62,7 @@ TESTED_ELSEWHERE = {
 """Pages and commands that other tests run, because they need other machines or take long."""
 NOT_RUN = {
     "bin/test": "this test is part of it",
+    "bin/ringraft-chaos soak": "takes minutes",
     "ssh HOST systemctl status ringraft-node": "needs another machine, with systemd",
 }
 REFUSED = {
