@@ -25,6 +25,11 @@ UNFIT: Final = frozenset({400, 413, 422})
 
 Resending it or rerunning the item would not help.
 """
+CONFLICTS: Final = frozenset({"conflict", "work_id_taken"})
+"""The error codes that refuse a result although its lease is good, as when another model was promoted meanwhile.
+
+The attempt is then failed with that reason. Otherwise the item would wait for its lease, and blame the worker.
+"""
 ERROR_CHARS_SURE: Final = 64
 """The lowest allowed ``queue.error_chars_max``, so every cluster accepts an error of this length."""
 COMPLETE_S: Final = 600.0
@@ -119,6 +124,9 @@ class Work:
             if error.status in UNFIT:
                 why = f"the cluster refused the result: {error} (largest: {largest_field(fields['result'], 'result')})"
                 await self._fail_or_release(AttemptFailure(why[:ERROR_CHARS_MAX], False))
+            elif error.code in CONFLICTS:
+                why = f"the cluster refused the result: {error}"
+                await self._fail_or_release(AttemptFailure(why[:ERROR_CHARS_MAX], True))
             raise
 
     async def _fail_or_release(self, broken: AttemptFailure | None) -> None:

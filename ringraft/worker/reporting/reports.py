@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from ringraft.base.clock import Clock
 from ringraft.client import ApiError, ClientError
-from ringraft.client.work import ERROR_CHARS_SURE, UNFIT
+from ringraft.client.work import CONFLICTS, ERROR_CHARS_SURE, UNFIT
 from ringraft.telemetry.trace import serving, traced_request
 from ringraft.worker.reporting.spool import Report, Spool, Spooled
 
@@ -263,11 +263,13 @@ class Reports:
                 error,
             )
             return True
-        if error.status in UNFIT and report.verb == "complete":
-            logger.error(
-                "the cluster refused a result action=result_refused work_id=%s error=%s", report.work_id, error
-            )
-            body = {"error": f"the cluster refused the result: {error}"[:2000], "retryable": False}
+        may_retry = error.code in CONFLICTS
+        if (may_retry or error.status in UNFIT) and report.verb == "complete":
+            logger.log(
+                logging.WARNING if may_retry else logging.ERROR,
+                "the cluster refused a result action=result_refused work_id=%s error=%s", report.work_id, error,
+            )  # fmt: skip
+            body = {"error": f"the cluster refused the result: {error}"[:2000], "retryable": may_retry}
             self._replace(spooled, replace(report, verb="fail", body=body))
             return True
         if error.status in UNFIT and len(report.body.get("error", "")) > ERROR_CHARS_SURE:

@@ -210,6 +210,16 @@ async def test_a_step_that_no_planner_can_take_fails_as_the_worker_says(scene):
     assert (await ok(scene.stranger.post("/work/fail", failure)))["state"] == "FAILED"
 
 
+async def test_a_step_that_the_state_refuses_ends_its_attempt_with_that_reason(scene):
+    name = (await ok(scene.admin.post("/gauntlet/start", {**HEX, "candidate": EVIL, "opponents": ["random"]})))["id"]
+    step = await scene.claim("plan")
+    await ok(scene.admin.post("/work/add", {"work_type": "other", "work_id": f"{name}.1"}))
+    await refused(scene.complete(step), 409)
+    await ok(scene.stranger.post("/work/fail", {**lease(step), "error": "no", "retryable": False}))
+    item = await scene.item(name)
+    assert item["state"] == "PENDING" and f"{name}.1" in item["error"]
+
+
 async def test_the_leader_chooses_the_weights_of_a_search(scene):
     name = (await ok(scene.admin.post("/cmaes/start", {"population": 4, "generations": 2})))["id"]
     step = await scene.claim("plan")

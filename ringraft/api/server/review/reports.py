@@ -96,6 +96,11 @@ class Review:
             if isinstance(outcome, Done) and type(one) is not type(op):
                 message = f"{op.work_id} is COMPLETED, because the leader has computed this step"
                 return Rejected("already_final", message, members={"state": "COMPLETED"})
+            if isinstance(outcome, Rejected) and isinstance(op, Fail) and type(one) is not Fail:
+                if not Problem(outcome.code, outcome.detail).kind.retryable:
+                    # The leader's own step was refused. A worker would drop its report, and leave the lease to run out.
+                    failure = replace(op, error=f"the cluster refused the step: {outcome.detail}", retryable=True)
+                    return await unarchive.submit(node, Command(failure, command.key), left_s)
             return outcome
         passed = tuple(one for one in reviewed if isinstance(one, Complete))
         outcome = Done({"items": []})
