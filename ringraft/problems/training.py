@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Final
+from typing import Any, Final
 
 from ringraft.base.outcomes import verdict_text
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, FAILED, PAUSED, Health, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
-from ringraft.state.training.generations import ancestry_of
+from ringraft.state.training.generations import ancestry_of, generation, number_of
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.verdict import RECENT_MIN, State
@@ -33,6 +33,9 @@ REPEATS_MIN: Final = 3
 REPEATED_SHARE_MIN: Final = 1 / 3
 """A small game repeats by chance now and then."""
 REJECTIONS_MIN: Final = RECENT_MIN
+COLLAPSED_MIN: Final = 5
+COLLAPSED_SCORE_MAX: Final = 0.1
+"""About 380 Elo below the best model. The models of a plateau score near 0.5."""
 WARM_UP_GENERATIONS: Final = 3
 """Trainings may run ahead of self-play, so this many models can be trained on nothing but games without a network.
 
@@ -218,14 +221,39 @@ def _games_worn_out(training: Training) -> Problem | None:
 
 
 def _gate_rejects(training: Training) -> Problem | None:
-    if training.loop is None or not training.is_running:
+    if training.loop is None:
         return None
     # The gates that a rollback cancelled or overruled say nothing about the run that goes on.
     since = max((one.newest for one in ancestry_of(training.tables, training.key).rollbacks), default=-1)
-    history = reversed(unpacked_map(training.loop.report).get("history", ()))
-    judged = (one.get("promoted") for one in history if one.get("number", 0) > since)
-    count = sum(one is False for one in takewhile(lambda promoted: not promoted, judged))
-    return _rejections(training, count)
+    history = unpacked_map(training.loop.report).get("history", ())
+    judged = (one for one in reversed(history) if one.get("number", 0) > since and one.get("promoted") is not None)
+    rejected = list(takewhile(lambda one: not one["promoted"], judged))
+    scored = (one for one in rejected if one.get("score") is not None)
+    collapsed = list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
+    if len(collapsed) >= COLLAPSED_MIN:
+        return _collapse(training, collapsed, may_be_older=collapsed[-1] is history[0])
+    return _rejections(training, len(rejected)) if training.is_running else None
+
+
+def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older: bool) -> Problem:
+    """``entries`` are from the loop's history, newest first. That holds only the newest generations."""
+    tables, key, number = training.tables, training.key, entries[-1].get("number", 0)
+    best = number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
+    bad, good = (one.game_version if (one := generation(tables, key, at)) else 0 for at in (number, best))
+    cause = f"every model since generation {number}{' or earlier' if may_be_older and number > best + 1 else ''} "
+    cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
+    steps = [f"ringraft loop pause {training.loop.loop_id}"] if training.loop and training.is_running else []
+    if bad and good and bad != good:
+        cause += f"; version {bad} of the code trained generation {number}, and version {good} the best model"
+        if training.version != good:
+            steps.append(f"ringraft game restore {game_name(key.partition(SEPARATOR)[0])} {good}")
+        fix = "run "
+    else:
+        cause += f"; version {bad} of the code trained generation {number}" if bad else ""
+        fix = "look at the losses, and undo what changed then, such as a parameter; run "
+    steps.append(f"ringraft model rollback {key} --to {best or 'GENERATION'}")
+    fix += ", then ".join(steps)
+    return training.problem("models_collapsed", ERROR, "has collapsed", cause, fix)
 
 
 def _rejections(training: Training, count: int) -> Problem | None:
@@ -237,6 +265,8 @@ def _rejections(training: Training, count: int) -> Problem | None:
 
 def _way_on(training: Training) -> str:
     stop = f"ringraft loop pause {training.loop.loop_id}" if training.loop else "ringraft campaign pause ID"
+    if not training.is_running:
+        return f"look at ringraft elo progress --config {training.key}, and go back with ringraft model rollback"
     return (
         f"look at ringraft elo progress --config {training.key} and the losses; lower the learning rate, search more "
         f"or enlarge the network, go back with ringraft model rollback, or stop paying with {stop}"
@@ -244,15 +274,19 @@ def _way_on(training: Training) -> str:
 
 
 async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
-    """The running trainings whose verdict is "No" or "Not lately". Raises ArchiveBusy, TimeoutError."""
+    """The running trainings whose verdict is "No" or "Not lately", and the paused loops with "No".
+
+    A pause answers a plateau, but is only the first step of a repair. Raises ArchiveBusy, TimeoutError.
+    """
     found: list[Problem | None] = []
     for training in trainings(tables):
-        if not training.is_running or training.key not in tables.lineages:
+        is_paused = training.loop is not None and training.loop.state == PAUSED
+        if not (training.is_running or is_paused) or training.key not in tables.lineages:
             continue
         verdict = await verdicts.of(tables, training.key)
         state = State(verdict["state"])
         is_losing = state is State.LOSING and (verdict["generation"] or 0) > WARM_UP_GENERATIONS
-        if is_losing or (state is State.PLATEAU and _gate_rejects(training) is None):
+        if is_losing or (state is State.PLATEAU and not is_paused and _gate_rejects(training) is None):
             severity, cause = ERROR if state is State.LOSING else WARNING, verdict_text(verdict).removesuffix(".")
             keys = (State.PLATEAU.value, *([state.value] if state is State.LOSING else []))
             found.append(

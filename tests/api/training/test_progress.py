@@ -131,6 +131,9 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
         return await of_ratings(api.node.replica.machine.tables, Verdicts(api.node.archive, api.node.results))
 
     assert await problems() == [], "nothing trains it"
+    loop = await ok(api.post("/loop/start", HEX | {"endless": True}))
+    await ok(api.post("/loop/pause", {"id": loop["id"]}))
+    assert [one.severity for one in await problems()] == ["error"] * (severity == "error"), "a pause repairs nothing"
     await ok(api.post("/campaigns", {"work_type": "selfplay", "config": HEX}))
     found = await problems()
     assert [(one.kind, one.subject, one.severity) for one in found] == [("not_improving", "hex5_2p", severity)][
