@@ -111,8 +111,12 @@ class Models(Subject):
         return await self._get(f"/models/{part(config)}/generations", first=first, limit=limit)
 
     async def rollback(
-        self, config: str, to: int, *, keep_games: bool = False, dry_run: bool = False, key: str | None = None
-    ) -> training.RolledBack:
-        """Go back to generation ``to``: its model and its trainer's state, without the games of later models."""
-        body = {"to": to, "keep_games": keep_games, "dry_run": dry_run}
+        self, config: str, to: int, *, best: int | None = None, keep_games: bool = False, dry_run: bool = False,
+        key: str | None = None,
+    ) -> training.RolledBack:  # fmt: skip
+        """Go back to generation ``to``: its model and its trainer's state, without the games of later models.
+
+        With ``best``, that generation becomes the best model instead.
+        """
+        body = {"to": to, "keep_games": keep_games, "dry_run": dry_run, **({} if best is None else {"best": best})}
         return await self._write(f"/models/{part(config)}/rollback", body, key)

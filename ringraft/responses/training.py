@@ -76,15 +76,20 @@ class RolledBack(TypedDict):
     config: str
     generation: int
     model: str
+    best: int
+    """The generation that is the best model afterwards."""
+    best_model: str
     previous_best: int | None
     previous_generation: int
-    """The newest generation that was in use. A rollback to it undoes this one."""
+    """The newest generation that was in use. A rollback to it undoes this one, with `previous_best` as `best`."""
     next_generation: int
     has_state: bool
     changes_state: bool
     abandoned: list[GenerationRange]
     excluded: list[GenerationRange]
     """The generations whose games the rollbacks so far exclude."""
+    excluded_games: int | None
+    """How many games those have played; null if older games could not be counted in time."""
     cancelled: dict[str, int]
     warnings: list[str]
 

@@ -70,10 +70,11 @@ export function exclusionsCard({ excluded, exclusions = [] }) {
 
 function effects(plan) {
   const cancelled = Object.entries(plan.cancelled).map(([type, number]) => plural(number, ITEM_NOUNS[type] ?? type));
+  const games = plan.excluded_games === null ? "" : ` (${plural(plan.excluded_games, "game")})`;
   return [
     `Generation ${plan.generation} becomes the best model${plan.has_state ? ", with its trainer's state" : ""}.`,
     plan.abandoned.length > 0 && `Abandoned afterwards: ${generationsIn(plan.abandoned)}.`,
-    plan.excluded.length > 0 && `Excluded afterwards: the games of ${generationsIn(plan.excluded)}.`,
+    plan.excluded.length > 0 && `Excluded afterwards: the games of ${generationsIn(plan.excluded)}${games}.`,
     cancelled.length > 0 && `Cancelled: ${cancelled.join(", ")}.`,
     `The next model is generation ${count(plan.next_generation)}.`,
     ...plan.warnings.map((warning) => `Warning: ${warning}.`),
@@ -98,7 +99,11 @@ async function rollBack(config, to, title) {
         "Keep the later models' games",
       ),
   ];
-  const undo = `Nothing is deleted. A rollback to generation ${plan.previous_generation} undoes it.`;
+  const { previous_generation: left, previous_best: best } = plan;
+  const undo =
+    best === null || best === left
+      ? `Nothing is deleted. A rollback to generation ${left} undoes it.`
+      : `Nothing is deleted. To undo it, run: ringraft model rollback ${config} --to ${left} --best ${best}`;
   if (!(await confirm(`${title}?`, undo, "Roll back", form))) return null;
   await write(path, { to, keep_games: document.getElementById("keep-games")?.checked ?? false });
   return `${gameName(config)} goes on from generation ${to}.`;

@@ -3,32 +3,37 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import cast
 
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.query import PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training import variants
+from ringraft.api.training import exclusions, older_games, variants
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
 from ringraft.responses.training import Generations, RolledBack
 from ringraft.state.commands import RollBack
 from ringraft.state.model import Done, Rejected
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext
-from ringraft.state.records import GenerationRecord
+from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.decide.rollback import roll_back
+from ringraft.state.training.decide.rollback import WHY, roll_back
+from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
-from ringraft.training.history.generations import generation_view
+from ringraft.training.history.generations import generation_view, rollback_line
 
 PAGE_DEFAULT = 100
 GENERATION = Integer(1, INTEGER_MAX)
 BODY = Object(
     {
         "to": Field(GENERATION, "The generation to go on from.", required=True),
+        "best": Field(GENERATION, "The generation that becomes the best model. Default: `to`."),
         "keep_games": Field(Boolean(), "Do not exclude the games that later models played."),
         "dry_run": Field(Boolean(), "Only say what would change."),
     }
@@ -54,17 +59,65 @@ async def rollback(call: Call) -> RolledBack:
     await at_leader(call)
     tables, body = call.node.replica.machine.tables, call.body
     key, is_dry = variants.used_key(tables, call.params["config"]), bool(body.get("dry_run"))
-    op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name)
-    warnings = [] if (target := generations.generation(tables, key, op.to)) is None else check_files(call, target)
+    op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name, body.get("best", 0))
+    target, best = (generations.generation(tables, key, number) for number in (op.to, op.best or op.to))
+    warnings = []
+    if target is not None and best is not None:
+        warnings = [*check_files(call, target), *_gate_warnings(tables, target, best)]
+        if best is not target:
+            check_files(call, replace(best, state=()))
     if is_dry:
         decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
         if isinstance(decision, Rejected):
             raise Problem(decision.code, decision.detail, members=decision.members)
         assert isinstance(decision.outcome, Done)
-        answer = decision.outcome.value
+        answer, changed = decision.outcome.value, decision.records.get(("exclusions", key), tables.exclusions.get(key))
+        rules = changed.rules if changed else ()
     else:
         answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
-    return cast(RolledBack, {**answer, "dry_run": is_dry, "warnings": warnings})
+        rules = rules_of(call.node.replica.machine.tables, key)
+    games = await _excluded_games(call, key, rules)
+    return cast(RolledBack, {**answer, "excluded_games": games, "dry_run": is_dry, "warnings": warnings})
+
+
+async def _excluded_games(call: Call, key: str, rules: Sequence[Exclusion]) -> int | None:
+    """The number of games that rollbacks exclude; None if some volumes were not read in time."""
+    if (dataset := call.node.replica.machine.tables.datasets.get(key)) is None:
+        return 0
+    own = Filter([one.selection for one in rules if one.why == WHY])
+    (excluded,), uncounted = await exclusions.count(call, dataset, own, wait_s=older_games.SHOW_S)
+    return None if uncounted.items else excluded.games
+
+
+def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRecord) -> list[str]:
+    """Say if the rollback's generation or its best model has passed no gate.
+
+    Only the newest gates of loops are on record. Of other models it is known whether they have been the best.
+    """
+    key, record = target.key, tables.configs.get(target.key)
+    were_best = {record.model, *record.former, *record.recalled} if record else set()
+    histories = (unpacked_map(one.report).get("history", ()) for one in tables.loops.values() if one.key == key)
+    entries = (one for history in histories for one in history if one.get("promoted") is False)
+    scores = {one.get("number"): one["score"] for one in entries if one.get("score") is not None}
+
+    def fault(one: GenerationRecord) -> str:
+        if one.number in scores:
+            return f"the gate rejected generation {one.number}, which scored {scores[one.number]:.0%}"
+        is_known = one.model in were_best or not one.work_id
+        return "" if is_known else f"the gate rejected generation {one.number}, or has not judged it"
+
+    found = []
+    if best is not target and (why := fault(target)):
+        found.append(f"{why}; the training goes on from it, and generation {best.number} is the best model")
+    if why := fault(best):
+        why += ", but this rollback makes it the best model"
+        ancestry = generations.ancestry_of(tables, key)
+        abandoned = generations.abandoned_by((*ancestry.rollbacks, Rollback(target.number, ancestry.newest, 0, 0)))
+        line = (one for one in reversed(generations.numbers(tables, key)) if not generations.is_within(abandoned, one))
+        if passed := next((one for one in line if not fault(tables.generations[key, one])), None):
+            why += f"; {rollback_line(key, f'{target.number} --best {passed}')} takes the last one that passed"
+        found.append(why)
+    return found
 
 
 def check_files(call: Call, target: GenerationRecord) -> list[str]:

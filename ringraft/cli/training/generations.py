@@ -63,37 +63,45 @@ def print_generations(found: Answer) -> None:
 @click.argument("game", shell_complete=completion.configs)
 @with_name
 @click.option("--to", required=True, type=click.IntRange(1, 1 << 40), metavar="N", help="The generation to go on from.")
+@click.option(
+    "--best", type=click.IntRange(1, 1 << 40), metavar="N", help="Make this generation the best model. Default: --to."
+)
 @click.option("--keep-games", is_flag=True, help="Do not exclude the games that later models played.")
 @DRY_RUN
 @cluster_command
-async def rollback(target: Target, game: str, name: str | None, to: int, keep_games: bool, dry_run: bool) -> None:
+async def rollback(
+    target: Target, game: str, name: str | None, to: int, best: int | None, keep_games: bool, dry_run: bool
+) -> None:
     """Take a training back to an earlier generation.
 
     That generation becomes the best model, the trainer's state becomes what its training left, and the games of later
     models are excluded. Trainings and gates in flight are cancelled, and loops and campaigns go on from there. Nothing
-    is deleted, so a rollback to a later generation undoes it. "model list GAME" shows which states are kept.
+    is deleted, and the last line of the output undoes it. "model list GAME" shows which states are kept.
 
     \b
     Examples:
       ringraft model rollback hex8 --to 40 --dry-run
       ringraft model rollback hex8 --name baseline --to 40
     """
-    done = await Models(target.client).rollback(named(game, name), to, keep_games=keep_games, dry_run=dry_run)
+    done = await Models(target.client).rollback(
+        named(game, name), to, best=best, keep_games=keep_games, dry_run=dry_run
+    )
     warn(done["warnings"])
     render(done, lambda _: echo("\n".join(_told(done))))
 
 
 def _told(done: Mapping[str, Any]) -> list[str]:
     key, number, is_dry = done["config"], done["generation"], done["dry_run"]
+    best, left, left_best = done["best"], done["previous_generation"], done["previous_best"]
     if done["status"] == "unchanged":
         return [f"{key} is already at generation {number}; nothing changed"]
-    was = f" (was generation {done['previous_best']})" if done["previous_best"] not in (None, number) else ""
+    was = f" (was generation {left_best})" if left_best not in (None, best) else ""
     state = f"as generation {number} left it" if done["has_state"] else "empty" if done["changes_state"] else ""
     fields = {
-        "best model": f"generation {number}, {done['model'][:HASH_CHARS]}{was}",
+        "best model": f"generation {best}, {done['best_model'][:HASH_CHARS]}{was}",
         "trainer's state": state,
         "abandoned": done["abandoned"] and f"generations {ranges_text(done['abandoned'])}",
-        "excluded games": f"those of generations {ranges_text(done['excluded'])}" if done["excluded"] else "none",
+        "excluded games": _excluded_text(done),
         "cancelled": cancelled_text(done["cancelled"]) or "nothing",
         "next model": f"generation {done['next_generation']}",
     }
@@ -101,6 +109,16 @@ def _told(done: Mapping[str, Any]) -> list[str]:
     lines += [f"  {label:<17}{value}" for label, value in fields.items() if value]
     if is_dry:
         lines.append("Nothing was changed (--dry-run).")
-    elif done["previous_generation"] != number:
-        lines.append(f"To undo it: ringraft model rollback {key} --to {done['previous_generation']}")
+    elif left != number or was:
+        option = "" if left_best in (None, left) else f" --best {left_best}"
+        lines.append(f"To undo it: ringraft model rollback {key} --to {left}{option}")
     return lines
+
+
+def _excluded_text(done: Mapping[str, Any]) -> str:
+    if not done["excluded"]:
+        return "none"
+    games, players = done["excluded_games"], f"generations {ranges_text(done['excluded'])}"
+    if games == 0:
+        return f"none, because {players} played no games"
+    return f"any that {players} played" if games is None else f"{games:,}, which {players} played"

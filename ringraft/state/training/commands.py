@@ -163,6 +163,8 @@ class RollBack(Op):
     to: int
     keeps_games: bool = False
     by: str = ""
+    best: int = 0
+    """The generation that becomes the best model; 0 for ``to``."""
 
     def weight(self) -> int:
         return GROUP_WEIGHT

@@ -2,20 +2,26 @@
 
 import hashlib
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from ringraft.archive.backlog import Backlog
 from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.cli.training.generations import _told
 from ringraft.client import ApiError
+from ringraft.client.work import Work
 from ringraft.duties import generations as recalling
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.missing_files import Missing
 from ringraft.problems.lineage import of_lineages
+from ringraft.problems.training import COLLAPSED_MIN, of_training
 from ringraft.state import invariants
 from ringraft.state.records import AncestryRecord
 from ringraft.training.planners.planning import outcome_of
 from ringraft.training.stages import resolve
+from ringraft.worker.reporting.reports import Reports
+from ringraft.worker.reporting.spool import Spool
 from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.api.finishing import archive, ok
 from tests.api.training.test_games import upload
@@ -35,10 +41,10 @@ KINDS = ("endless", "with an end", "campaign")
 
 
 class Run:
-    """A worker whose every candidate wins."""
+    """A worker whose every candidate wins, unless it is told otherwise."""
 
     def __init__(self, api):
-        self.api, self.seen = api, []
+        self.api, self.seen, self.wins = api, [], True
 
     @property
     def tables(self):
@@ -82,7 +88,7 @@ class Run:
                 "result": {"model": made},
                 "trainer_state": {"files": [made], "bytes": 1} if has_state else None,
             }
-        played = {"wins": games, "draws": 0, "losses": 0}
+        played = {"wins": games, "draws": 0, "losses": 0} if self.wins else {"wins": 0, "draws": 0, "losses": games}
         return body | {"result": played if item["work_type"] == "evaluation" else {"games": games, "sha256": made}}
 
     async def until(self, is_reached):
@@ -202,6 +208,91 @@ async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):
     assert (await run.get("/models/toy"))["rollbacks"][0]["by"] == "developer"
     status, problem, _ = await run.api.post("/models/toy:other/rollback", body)
     assert status == 404 and "has no experiments; leave out the name" in problem["detail"]
+
+
+@pytest.mark.parametrize("kind", KINDS[:2])
+async def test_the_undo_brings_the_best_model_back_and_a_rejected_generation_is_a_warning(run, kind):
+    await run.start(kind)
+    await run.post("/work/complete", **await run.report(await run.until_after(2, "training")))
+    run.wins = False
+    await run.until_after(4, "training")
+    before = await run.get("/models/toy")
+    done = await run.post("/models/toy/rollback", to=2)
+    assert (done["warnings"], done["excluded_games"]) == ([], 0) and "played no games" in "".join(_told(done))
+    assert _told(done)[-1].endswith(f"rollback {KEY} --to 4 --best 2")
+    undone = await run.post("/models/toy/rollback", to=4, best=2)
+    after = await run.get("/models/toy")
+    assert (after["model"], after["earlier"], after["abandoned"]) == (run.model(2), before["earlier"], [])
+    assert (await run.get("/datasets/toy"))["state"]["files"] == [run.model(4)]
+    assert undone["warnings"] == [Naming("rejected generation 4", "generation 2 is the best")]
+    assert (await run.until(lambda item: item["work_type"] == "training"))["config"]["model"] == run.model(2)
+    plain = await run.post("/models/toy/rollback", to=4)
+    assert plain["warnings"] == [Naming("rejected generation 4", "--to 4 --best 2")]
+    assert _told(plain)[-1].endswith("--to 4 --best 2") and (await run.get("/models/toy"))["generation"] == 4
+    assert (await run.api.post("/models/toy/rollback", {"to": 4, "best": 9}))[0] == 404
+
+
+async def test_a_rollback_counts_the_games_that_it_excludes(run):
+    await run.start("endless")
+    await run.until_after(4, "training")
+    dry = await run.post("/models/toy/rollback", to=2, dry_run=True)
+    done = await run.post("/models/toy/rollback", to=2)
+    games = (await run.get("/datasets/toy"))["excluded"]["games"]
+    assert dry["excluded_games"] == done["excluded_games"] == games > 0
+    assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("--to 4")
+
+
+async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_with_the_rollback(run, tmp_path_factory):
+    loop = (await run.start("endless"))["id"]
+    await run.until_after(2, "selfplay")
+    text = (GAME % "state").replace("[train,", "[broken,")
+    await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp("broken"), text=text)))
+    run.wins = False
+    training = await run.until_after(1 + COLLAPSED_MIN, "training")
+    assert not list(of_training(run.tables))
+    await run.post("/work/complete", **await run.report(training))
+    await run.until_after(2 + COLLAPSED_MIN, "selfplay")
+    await run.post("/loop/pause", id=loop)
+    [problem] = of_training(run.tables)
+    assert problem.cause == Naming("collapsed", "since generation 3", "version 2")
+    assert problem.fix == Naming("ringraft game restore toy 1", f"ringraft model rollback {KEY} --to 2")
+    await run.post("/models/toy/rollback", to=2)
+    assert not list(of_training(run.tables))
+
+
+class Link:
+    """What a worker needs of a client."""
+
+    def __init__(self, api):
+        self.api = api
+
+    async def post(self, path, body, **_):
+        status, answer, _ = await self.api.post(path, body)
+        if status != 200:
+            raise ApiError(status, answer)
+
+
+@pytest.mark.parametrize("sender", ["worker", "client"])
+async def test_a_gate_that_the_next_one_overtakes_says_so_and_goes_on_at_once(run, sender, tmp_path):
+    loop = (await run.start("endless"))["id"]
+    slow = await run.until(lambda item: item["work_id"].endswith(".g2.gate.1"))
+    late = await run.report(slow)
+    await run.until(lambda _: run.tables.configs[KEY].promotions == 2)
+    if sender == "worker":
+        with ThreadPoolExecutor(1) as disk:
+            reports = Reports(Spool(tmp_path / "spool"), Link(run.api), run.api.node.clock, disk)
+            await reports.put("complete", late.pop("work_id"), late.pop("token"), late)
+            await reports.deliver()
+    else:
+        with pytest.raises(ApiError, match="conflict"):
+            async with Work(Link(run.api), slow, "w1", 30) as work:
+                work.result = late["result"]
+    item = await run.get(f"/work/item/{slow['work_id']}")
+    assert (item["state"], item["error"]) == ("PENDING", Naming("promoted meanwhile"))
+    run.api.node.clock.advance_ms(15_000)
+    await run.until(lambda _: run.tables.configs[KEY].model.hex() == run.model(2))
+    history = (await run.get(f"/loop/status?id={loop}"))["history"]
+    assert [one["against"] for one in history if one["number"] == 2] == [run.model(3)]
 
 
 async def test_the_verdict_leaves_an_abandoned_branch_out(run):

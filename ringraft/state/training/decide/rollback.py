@@ -1,7 +1,8 @@
 """``model rollback``: one entry takes a variant or an experiment back to one of its generations.
 
 Nothing is deleted. The later generations are marked as abandoned, their games are excluded by a rule, and their kept
-states age as before. So a rollback to one of them undoes it.
+states age as before. So a rollback to one of them undoes it. With a gate the newest generation need not have been the
+best, so that rollback can name the best model apart.
 """
 
 from __future__ import annotations
@@ -46,6 +47,9 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     target = generations.to_go_on_from(tables, op.key, op.to)
     if isinstance(target, Rejected):
         return target
+    chosen = generations.generation(tables, op.key, op.best or op.to)
+    if chosen is None:
+        return Rejected("not_found", f"{op.key} has no generation {op.best}: {generations.choices(tables, op.key)}")
     if source_of(tables, op.key) != op.key:
         op = replace(op, keeps_games=True)  # Its models have played none of its games.
     before, left = generations.ancestry_of(tables, op.key), generations.head(tables, op.key)
@@ -54,13 +58,14 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
         message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
         return Rejected("queue_full", message)
     rules = _exclusions(tables, op, before.abandoned, after.abandoned, at.wall_ms)
-    records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, target.model, "", at)
+    records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, chosen.model, "", at)
     if isinstance(records, Rejected) or isinstance(promotion, Rejected):
         return records if isinstance(records, Rejected) else promotion
-    dataset, choice = tables.datasets.get(op.key), Choice(tables, op.key, target.model, at)
+    dataset, choice = tables.datasets.get(op.key), Choice(tables, op.key, chosen.model, at)
     has_other_state = (dataset.state if dataset else ()) != target.state
     is_changed = bool(records or promotion.records or has_other_state or left != op.to)
-    answer = Done(_answer(tables, target, after, rules, choice.cancelled) | {"changes_state": has_other_state})
+    more = {"best": chosen.number, "best_model": chosen.model.hex(), "changes_state": has_other_state}
+    answer = Done(_answer(tables, target, after, rules, choice.cancelled) | more)
     if not is_changed:
         return Decision(Done(answer.value | {"status": "unchanged"}), key_lifetime=key_lifetime(tables, at))
 
@@ -72,7 +77,7 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     choice.stop_playing(lambda item, model: is_abandoned(model) and not (op.keeps_games and item.is_leased))
     records |= {**promotion.records, **choice.records, ("ancestry", op.key): after}
     best = records.get(("config", op.key)) or tables.configs[op.key]
-    earlier = tuple(one for one in best.earlier if one[1] != target.model and not is_abandoned(one[1]))
+    earlier = tuple(one for one in best.earlier if one[1] != chosen.model and not is_abandoned(one[1]))
     records["config", op.key] = replace(best, earlier=earlier)
     if (lineage := tables.lineages.get(op.key)) is not None:
         models = (*(one for one in lineage.models if one != target.model and not is_abandoned(one)), target.model)
