@@ -106,10 +106,10 @@ async def backups_in(bucket: Bucket, folder: str) -> list[Backup]:
 
 
 async def read_parts(bucket: Bucket, backup: Backup) -> list[StoredPart] | None:
-    """A backup's list of parts. None if the backup is one file."""
+    """A backup's list of parts. None if the backup is one file. Raises NoSuchKey, also if it is deleted meanwhile."""
     if await bucket.read_range(backup.key, 0, len(LIST_MAGIC)) != LIST_MAGIC:
         return None
-    packed = await bucket.read(backup.key) or b""
+    packed = b"".join([chunk async for chunk in bucket.chunks(backup.key)])
     try:
         return await asyncio.to_thread(_decode_list, packed)
     except (zlib.error, msgspec.DecodeError) as error:
