@@ -122,7 +122,7 @@ class Reports:
         """Record the outcome of a batched report. One that was not accepted is sent again on its own."""
         self._batched.remove(spooled.number)
         if is_accepted:
-            self._acknowledge(spooled, logging.DEBUG)
+            self._acknowledge(spooled)
         self._changed.set()
 
     def _append(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
@@ -237,12 +237,12 @@ class Reports:
         self._acknowledge(spooled)
         return True
 
-    def _acknowledge(self, spooled: Spooled, level: int = logging.INFO) -> None:
+    def _acknowledge(self, spooled: Spooled) -> None:
         report = spooled.report
         self.acknowledged += 1
         self._remove(spooled)
-        logger.log(
-            level, "the cluster acknowledged a report action=%s work_id=%s token=%d spooled=%d",
+        logger.info(
+            "the cluster acknowledged a report action=%s work_id=%s token=%d spooled=%d",
             report.verb, report.work_id, report.token, len(self._spool),
         )  # fmt: skip
 
