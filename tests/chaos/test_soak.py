@@ -100,10 +100,11 @@ def test_the_census_grows_with_what_is_kept_and_not_with_capacity_or_bounded_cac
     assert voter.census([kept, ring, cached]).total() == before
 
 
-JOURNAL = game.Journal(frozenset("abc"), {"m1": 60, "m2": 120, "m3": 120}, {"m1": None, "m2": "m1", "m3": "m1"})
+JOURNAL = game.Journal(dict.fromkeys("abc", 20), {"m1": 60, "m2": 120, "m3": 120}, {"m1": None, "m2": "m1", "m3": "m1"})
 LEDGER = checks.Ledger(
     [
         {"work_id": f"loop.g1.play.{at}", "files": [{"sha256": name}], "generation": at, "excluded": at == 2}
+        | {"games": 20}
         for at, name in enumerate("abc")
     ],
     ["loop.g1.play.3"],
@@ -124,6 +125,7 @@ LEDGER = checks.Ledger(
         ({"lost"}, {"played": LEDGER.played[:2]}),
         ({"counted_twice"}, {"played": [*LEDGER.played, LEDGER.played[0]]}),
         ({"invented"}, {"played": [*LEDGER.played, {"work_id": "loop.g1.play.4", "files": [{"sha256": "d"}]}]}),
+        ({"invented"}, {"played": [*LEDGER.played[:2], LEDGER.played[2] | {"games": 19}]}),
         ({"lost"}, {"results": ["match.1"]}),
         ({"counted_twice"}, {"totals": {"games": (80, 60)}}),
         ({"wrong_state"}, {"generations": [*LEDGER.generations[:2], LEDGER.generations[2] | {"parent": "m2"}]}),
@@ -170,7 +172,7 @@ def test_the_games_matches_follow_the_strengths_that_its_journal_has(tmp_path):
 
     game.write(tmp_path / "game", tmp_path / "journal")
     (tmp_path / "list").write_text("games\n")
-    run("selfplay", ".", "")
+    run("selfplay", ".", "", "1", "20")
     for _ in range(2):
         run("train", ".", ".", "list")
     assert sorted(game.Journal.read(tmp_path / "journal").elos.values()) == [60, 120]

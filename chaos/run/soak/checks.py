@@ -46,8 +46,11 @@ def ledger(now: Ledger, before: Ledger | None, journal: Journal) -> Iterator[Vio
     numbers = {int(name.rpartition(".")[2]) for name in (*ids, *now.unplayed)}
     if gaps := sorted(set(range(max(numbers, default=0))) - numbers):
         yield Violation("lost", f"{len(gaps)} self-play items are neither listed nor cancelled, such as {gaps[0]}")
-    if strange := set(files) - journal.games:
+    if strange := set(files) - journal.games.keys():
         yield Violation("invented", f"no program wrote {len(strange)} of the listed files, such as {min(strange)}")
+    for item in now.played:
+        if not strange and (made := sum(journal.games[file["sha256"]] for file in item["files"])) != item["games"]:
+            yield Violation("invented", f"{item['work_id']} is listed with {item['games']} games, but played {made}")
     for name, (kept, listed) in now.totals.items():
         if kept != listed:
             yield Violation("counted_twice" if kept > listed else "lost", f"{name} is {kept}, but should be {listed}")

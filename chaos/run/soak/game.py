@@ -25,7 +25,7 @@ SCRIPTS: Final = {
     "selfplay.sh": f"""\
 [ -z "$2" ] || : < "$2"
 read -r name < /proc/sys/kernel/random/uuid
-echo "played $name" >> "$JOURNAL"
+echo "played $name $4" >> "$JOURNAL"
 echo "played $name"
 printf '%-{GAME_BYTES}s' "$name" > "$1/games"
 """,
@@ -51,7 +51,7 @@ exec awk -v games="$1" -v seed="$2" -v lead=$((lead - elo)) 'BEGIN {{
 """,
 }
 ARGUMENTS: Final = {
-    "selfplay": ["{out}", "{model}", "{seed}"],
+    "selfplay": ["{out}", "{model}", "{seed}", "{num_games}"],
     "train": ["{out}", "{state}", "{files_list}"],
     "match": ["{num_games}", "{seed}", "{candidate}", "{opponent}"],
 }
@@ -71,7 +71,8 @@ def write(directory: Path, journal: Path) -> None:
 class Journal:
     """What the programs made, also in attempts that did not count. Files are named by their SHA-256."""
 
-    games: frozenset[str]
+    games: dict[str, int]
+    """The number of games in each file. A slower machine gets smaller items."""
     elos: dict[str, int]
     """Each model's lead over the anchor."""
     parents: dict[str, str | None]
@@ -83,7 +84,7 @@ class Journal:
         trained = [line[1:] for line in lines if line[0] == "trained"]
         models = {name: _sha256(f"{elo} {name}\n") for name, elo, _ in trained}
         return cls(
-            frozenset(_sha256(line[1].ljust(GAME_BYTES)) for line in lines if line[0] == "played"),
+            {_sha256(line[1].ljust(GAME_BYTES)): int(line[2]) for line in lines if line[0] == "played"},
             {models[name]: int(elo) for name, elo, _ in trained},
             {models[name]: models.get(parent) for name, _, parent in trained},
         )

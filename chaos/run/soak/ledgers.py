@@ -62,7 +62,7 @@ async def _ledger_of(rig: Rig, node: NodeProcess, loop_id: str) -> Ledger:
         history = await ratings.history(limit=1000, cursor=cursor or None)
         results, cursor = results + [one["work_id"] for one in history["items"]], history["next_cursor"]
     others = [*await items.all(state="PENDING"), *await items.history(state="CANCELLED")]
-    games, (group,) = game.GAMES_PER_ITEM * len(played), await items.groups(group=loop_id)
+    games, (group,) = sum(one["games"] for one in played), await items.groups(group=loop_id)
     matches = round(query(node.directory / ARCHIVE_FILE, COMPLETED_MATCHES)[0][0])
     totals = {
         "the dataset's games": ((await datasets.get(game.VARIANT))["games"], games),

@@ -44,7 +44,7 @@ RATINGS_TABLES, RESULTS_TABLE = "game_", "game_result"
 LISTS: Final = frozenset({"GamesPageRecord"})
 COUNTED_APART: Final = LISTS | {"Index", "_Shard", "Games", "RaftLog", "Entry", "Command", "Release", "Distributions"}
 """The classes of the lists of games, the bucket's index, the Raft log, and the release, which is packed once."""
-GAMES_LEFT_MAX: Final = 4 * WINDOW_ITEMS
+GAMES_LEFT_MAX: Final = 4 * WINDOW_ITEMS * game.GAMES_PER_ITEM
 """The games that may stay in the bucket: the window, and what it reaches past."""
 SEGMENTS_MAX: Final = 8
 CENSUS_AGAIN_S: Final = 30.0
@@ -159,7 +159,8 @@ class Meter:
             return f"the archives keep {counts} items that are due for folding" if self._folds and any(counts) else ""
 
         async def in_bucket() -> str:
-            count = len((await self._bucket()).files.keys() & games)
+            sizes, stored = game.Journal.read(rig.journal).games, (await self._bucket()).files.keys() & games
+            count = sum(sizes[name] for name in stored)
             return f"{count} games stay in the bucket" if count > GAMES_LEFT_MAX else ""
 
         for lacking in (in_state, in_archives, in_bucket):
