@@ -38,6 +38,13 @@ TIERS = {
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "games/test_stage.py",
         "games/test_katago_example.py", "training/builtin/test_selfplay.py",
+        "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
+        # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
+        "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
+        "api/training/test_games.py", "api/training/test_branches.py", "api/training/test_elo.py",
+        "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
+        "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",
+        "pools/test_lifecycle.py", "training/ratings/test_ratings.py",
         # Statistics and schedules that need many samples, and stores that need many files.
         "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
