@@ -17,7 +17,7 @@ from tests.node.processes import free_ports
 from tests.waiting import eventually
 
 README, NODES = "README.md", "docs/operations/by-hand.md"
-SINGLE_NODE_COMMANDS = commands(code(README, "bash")[-1])
+SINGLE_NODE_COMMANDS = commands(next(block for block in code(README, "bash") if "--voter" in block))
 """The README's commands that start a single voter and a worker. Its other commands run against these nodes."""
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 TESTED_ELSEWHERE = {
