@@ -164,6 +164,12 @@ def test_a_missing_a_repeated_and_a_false_notice_are_found():
     assert (found(), found("due", "due"), found("due", "other")) == (1, 1, 1)
 
 
+@pytest.mark.parametrize(("why", "alarms"), [("this cluster was restored from a backup", 0), ("its key is wrong", 1)])
+def test_only_a_restore_may_pause_the_pool(why, alarms):
+    told = {"title": "Pool soak has paused itself", "message": f"pool soak is paused: {why}"}
+    assert len(list(checks.notices([told], []))) == alarms
+
+
 def test_the_games_matches_follow_the_strengths_that_its_journal_has(tmp_path):
     def run(stage, *words):
         environment = {"JOURNAL": str(tmp_path / "journal"), "PATH": "/usr/bin:/bin"}

@@ -20,6 +20,8 @@ CLAIMED: Final = re.compile(r"action=claimed work_id=(\S+) .*type=(?:selfplay|ev
 ACKNOWLEDGED: Final = re.compile(r"acknowledged a report action=complete work_id=(\S+) ")
 FAIR: Final = re.compile(r"Voter \S+ is down")
 """Whether a voter that was killed or starved is away for long enough depends on this machine's speed."""
+PAUSED_BY_RESTORE: Final = "is paused: this cluster was restored from a backup"
+"""A restore pauses the pool. That is told unless the run resumes the pool before the leader's next look."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +113,6 @@ def notices(messages: Sequence[Mapping[str, Any]], due: Collection[str]) -> Iter
     for title in due:
         if (count := sum(title in one["title"] or title in one["message"] for one in messages)) != 1:
             yield Violation("wrong_notice", f"{title!r} has arrived {count} times")
-    for title in (one["title"] for one in messages):
+    for title in (one["title"] for one in messages if PAUSED_BY_RESTORE not in one["message"]):
         if not FAIR.match(title) and not any(known in title for known in due):
             yield Violation("wrong_notice", f"{title!r} is a false alarm")
