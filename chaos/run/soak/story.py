@@ -122,7 +122,7 @@ class _Story:
         self._stage, self._loop = STAGES[0], ""
         self._ledger: Ledger | None = None
         self._due: list[str] = []
-        started.tell = lambda why: show(self._stage, why, 0, 1)
+        started.tell = lambda why: show(self._stage, f"still waiting: {why}", 0, 1)
 
     async def play(self, ages: Mapping[str, float]) -> None:
         plan = self._plan
