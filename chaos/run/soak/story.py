@@ -31,6 +31,7 @@ from ringraft.client.nodes import Raft
 from ringraft.client.policy import Policy
 from ringraft.config import load_settings
 from ringraft.settings.tree import Settings
+from ringraft.state.model import WorkState
 from ringraft.training.ratings.statistics import Z_95
 
 POOL, MACHINES = "soak", 2
@@ -284,7 +285,8 @@ class _Story:
 
         async def busy() -> str:
             items = [one for one in (await state_of(self._rig)).tables.items.values() if one.end is None]
-            found = [one.spec.work_id for one in items if one.grant or one.spec.new.work_type != "selfplay"]
+            paused = (WorkState.PENDING, "selfplay")
+            found = [one.spec.work_id for one in items if (one.state, one.spec.new.work_type) != paused]
             return f"{len(found)} items do not end, such as {found[0]}" if found else ""
 
         await self._wait("the last items", busy)
