@@ -200,4 +200,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing_and_counts_nothing_twice(clu
     assert cluster.nodes[last].terminate() == 0
     assert cluster.use(last, cluster.old).start().wait() == 2
     errors = cluster.nodes[last].errors()
-    assert f"version {COMMAND_VERSION}" in errors and "start a release" in errors, errors
+    # The old release meets the new version in a snapshot if one has been written since, and otherwise in the journal.
+    refusal = errors.splitlines()[-1]
+    assert f"version {COMMAND_VERSION}" in refusal, errors
+    assert "start a release" in refusal or "upgrade this node" in refusal, errors
