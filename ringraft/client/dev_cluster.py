@@ -8,10 +8,10 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from ringraft.base.approval import directory_fault
 
@@ -24,18 +24,37 @@ APPROVED: Final = "approved-bundles"
 
 def approval_directory(addresses: Iterable[str]) -> Path | None:
     """Return the directory for approval files, or None unless an address belongs to a dev cluster of this user."""
+    directories = (one.directory / APPROVED for one in _clusters_at(addresses))
+    return next(filter(Path.is_dir, directories), None)
+
+
+def other_voters(address: str) -> list[str]:
+    """Return the other voters of this user's running dev cluster at ``address``. Without one, the list is empty."""
+    for cluster in _clusters_at([address]):
+        with suppress(OSError):
+            os.kill(cluster.pid, 0)
+            return [one for name, one in cluster.nodes.items() if name.startswith("n") and one != _endpoint(address)]
+    return []
+
+
+class _Cluster(NamedTuple):
+    pid: int
+    directory: Path
+    nodes: dict[str, str]
+    """The address of each node, by its id."""
+
+
+def _clusters_at(addresses: Iterable[str]) -> Iterator[_Cluster]:
     private = Path(tempfile.gettempdir()) / f"{DIRECTORY_NAME}-{os.getuid()}"
     if directory_fault(private) is not None:
-        return None
+        return
     wanted = set(map(_endpoint, addresses))
     for path in sorted(private.glob(STATE_FILES)):
         with suppress(OSError, ValueError, KeyError):
             state = json.loads(path.read_text("utf-8"))
-            nodes = {_endpoint(node["url"]) for node in state["nodes"].values() if node["url"]}
-            directory = Path(state["directory"]) / APPROVED
-            if directory.is_dir() and not nodes.isdisjoint(wanted):
-                return directory
-    return None
+            nodes = {name: _endpoint(node["url"]) for name, node in state["nodes"].items() if node["url"]}
+            if not wanted.isdisjoint(nodes.values()):
+                yield _Cluster(state["pid"], Path(state["directory"]), nodes)
 
 
 def _endpoint(address: str) -> str:

@@ -49,6 +49,10 @@ SEEDS_S: Final = 60.0
 """The check starts no further match with another seed after this time."""
 RECORD_BYTES_MIN: Final = 128
 """A smaller file of a match may be a summary, which different games can share."""
+OWN_PYTHON: Final = (
+    ". The check finds Python on this terminal's PATH: activate the workers' environment here, "
+    "or install the package in setup"
+)
 _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
 _USES: Final = (
@@ -429,7 +433,7 @@ class _Trial:
             n for n in sorted(names) if os.path.exists(self._source / n) and not os.path.exists(self._bundle / n)
         ]
         if not left_out:
-            return text
+            return text + (OWN_PYTHON if "No module named" in text else "")
         return (
             f"{text}. The bundle leaves out {', '.join(left_out)}: "
             "add a line !NAME to .ringraftignore to include an ignored file, or create the file in setup"

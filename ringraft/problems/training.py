@@ -287,7 +287,8 @@ async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
         state = State(verdict["state"])
         is_losing = state is State.LOSING and (verdict["generation"] or 0) > WARM_UP_GENERATIONS
         if is_losing or (state is State.PLATEAU and not is_paused and _gate_rejects(training) is None):
-            severity, cause = ERROR if state is State.LOSING else WARNING, verdict_text(verdict).removesuffix(".")
+            severity = ERROR if state is State.LOSING else WARNING
+            cause = f'the answer to "Getting stronger?" is {verdict_text(verdict).removesuffix(".")}'
             keys = (State.PLATEAU.value, *([state.value] if state is State.LOSING else []))
             found.append(
                 training.problem("not_improving", severity, STALLED[state], cause, _way_on(training), None, *keys)

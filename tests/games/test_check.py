@@ -78,6 +78,7 @@ def test_each_generation_of_the_template_game_beats_the_previous_one(cli, tmp_pa
             },
             "failed: train: the training diverged: loss is NaN",
         ),
+        ({"game.yaml": "name: g\nmatch: {command: python3 -c 'import absent'}"}, "this terminal's PATH"),
         ({"game.yaml": "name: g\ntune: {command: echo 1}"}, '{"fitness": 0.5}'),
         (
             {

@@ -21,7 +21,7 @@ import click
 
 from ringraft.base.approval import adopt_restored
 from ringraft.base.extras import missing_extra
-from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
+from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken, usable_cpus
 from ringraft.cli.demo.rundir import RunDirectory, private_directory
 from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
@@ -38,6 +38,7 @@ FIRST_PORT = 8770
 START_LOCK = "start.lock"
 SECRET_SETTING = "auth.secret_file"
 RESTART_AFTER_S = 5.0
+RETRY_AFTER_S = 15.0
 POLL_S = 0.2
 STOP_S = 60.0
 START_TIME_SLACK_S = 2.0
@@ -297,7 +298,7 @@ class _Supervisor:
         self.changed = changed
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Supervise until ``stop`` is set. A node that fails to restart is reported and left down."""
+        """Supervise until ``stop`` is set. A node that fails to restart is reported and tried again."""
         async with asyncio.TaskGroup() as tasks:
             watchers = [tasks.create_task(self._watch(node)) for node in self.cluster.nodes.values()]
             await stop.wait()
@@ -314,13 +315,17 @@ class _Supervisor:
                 return
             echo_err(f"{node.node_id} {how}; restarting it in {self.restart_after_s:g} s")
             await asyncio.sleep(self.restart_after_s)
-            try:
-                await node.start()
-            except CommandFailed as error:
-                echo_err(f"{node.node_id} could not be restarted: {error}")
-                return
+            await self._restart(node)
             self.changed()
             echo_err(f"{node.node_id} is back at {node.url}")
+
+    async def _restart(self, node: LocalNode) -> None:
+        while True:
+            try:
+                return await node.start()
+            except (CommandFailed, PortTaken) as error:
+                echo_err(f"{node.node_id} could not be restarted: {error}; trying again in {RETRY_AFTER_S:g} s")
+            await asyncio.sleep(RETRY_AFTER_S)
 
 
 WHICH = click.option("--port", type=int, help="The cluster's port, if several are running.")

@@ -16,7 +16,7 @@ from typing import Any
 from ringraft.cli.demo.ports import LOCALHOST, free_ports, ports_if_free
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 
-READY_S = 30.0
+READY_S = 120.0
 """The time limit for a node to print its ready line: the JSON line that says that it is listening."""
 STOP_S = 15.0
 """The time limit for a node to drain, transfer leadership and sync its log after SIGTERM."""

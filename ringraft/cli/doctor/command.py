@@ -66,7 +66,7 @@ async def _of_this_machine(target: Target, config_files: Sequence[Path], assignm
         fix = "correct the setting, and check it with ringraft config validate"
         return [*found, *(fail("settings", "this machine", fault, fix) for fault in error.faults)]
     has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
-    found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
+    found += node_findings(settings, checks_port=has_port or target.addresses[:1] == (DEFAULT_ADDRESS,))
     return [*found, *await store_findings(settings)]
 
 

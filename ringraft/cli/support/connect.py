@@ -109,8 +109,15 @@ def target_of(command: click.Context, *, timeout_s: float | None = None) -> Targ
         token = token if _is_on_command_line(command, "token") else None
         token_file = token_file if _is_on_command_line(command, "token_file") else _path(place.token_file)
         ca_file = ca_file if _is_on_command_line(command, "ca_file") else _path(place.ca_file)
-    addresses = tuple(part.strip() for part in (addr or DEFAULT_ADDRESS).split(",") if part.strip())
+    addresses = tuple(part.strip() for part in addr.split(",") if part.strip()) if addr else _default_addresses()
     return Target(addresses, _credential(token_file, token), ca_file, timeout_s or given["timeout"])
+
+
+def _default_addresses() -> tuple[str, ...]:
+    """Commands go on working while the first voter of a dev cluster is down."""
+    from ringraft.client.dev_cluster import other_voters
+
+    return (DEFAULT_ADDRESS, *other_voters(DEFAULT_ADDRESS))
 
 
 def _path(text: str | None) -> Path | None:

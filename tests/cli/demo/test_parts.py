@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 
+import click
 import pytest
 
-from ringraft.cli.demo.dev import dev, read_running
-from ringraft.cli.demo.local_cluster import LocalNode
+from ringraft.cli.demo.dev import _Supervisor, dev, read_running
+from ringraft.cli.demo.local_cluster import LocalNode, PortTaken
 from ringraft.cli.demo.ports import free_ports, ports_if_free
 from ringraft.cli.demo.prober import longest_gap_s
-from ringraft.cli.demo.rundir import KEEP, RunDirectory
+from ringraft.cli.demo.rundir import KEEP, RunDirectory, private_directory
 from ringraft.cli.demo.selfplay import Kill, Plan, Report, games_done
 from ringraft.cli.demo.verify import audit
+from ringraft.cli.support.connect import DEFAULT_ADDRESS, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.client.dev_cluster import APPROVED, approval_directory
+from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, STATE_FILE, approval_directory
 from tests.node import processes
 
 
@@ -101,3 +105,42 @@ def test_the_cluster_is_recorded_for_game_add_before_its_nodes_run(tmp_path, mon
     with pytest.raises(CommandFailed, match="not started"):
         dev(["--port", str(processes.free_ports(1)[0]), "--data-dir", str(tmp_path / "data")], standalone_mode=False)
     assert found == dict.fromkeys(("n1", "n2", "n3"), tmp_path / "data" / APPROVED)
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_command_without_an_address_reaches_another_voter_of_the_dev_cluster(tmp_path, monkeypatch, is_running):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    urls = {"n1": f"http://{DEFAULT_ADDRESS}", "n2": "http://127.0.0.1:2", "w1": "http://127.0.0.1:3"}
+    nodes = {name: {"url": url} for name, url in urls.items()}
+    state = {"pid": os.getpid() if is_running else 2**30, "directory": str(tmp_path), "nodes": nodes}
+    (private_directory(DIRECTORY_NAME) / STATE_FILE).write_text(json.dumps(state))
+    found = []
+
+    @click.command()
+    @cluster_command
+    async def command(target):
+        found.append(target.addresses)
+
+    command([], standalone_mode=False)
+    command(["--addr", DEFAULT_ADDRESS], standalone_mode=False)
+    assert found == [(DEFAULT_ADDRESS, "127.0.0.1:2")[: 1 + is_running], (DEFAULT_ADDRESS,)]
+
+
+async def test_a_node_that_cannot_be_restarted_is_tried_again(tmp_path, monkeypatch, capsys):
+    faults, stop = [CommandFailed(ExitCode.ERROR, "not ready"), PortTaken("in use")], asyncio.Event()
+
+    async def killed():
+        return -9
+
+    async def start(node):
+        if faults:
+            raise faults.pop()
+        node.process = None
+        stop.set()
+
+    node = LocalNode("n1", (), tmp_path, process=SimpleNamespace(wait=killed))
+    monkeypatch.setattr(LocalNode, "start", start)
+    monkeypatch.setattr("ringraft.cli.demo.dev.RETRY_AFTER_S", 0)
+    await _Supervisor(SimpleNamespace(nodes={"n1": node}), 0, lambda: None).run(stop)
+    said = capsys.readouterr().err
+    assert (said.count("could not be restarted"), said.count("n1 is back")) == (2, 1)
