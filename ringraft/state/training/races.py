@@ -34,6 +34,11 @@ SOONER_PERCENT, TRAINER_PERCENT = 110, 150
 
 A training's move costs a download of the whole window, so chance must not cause one.
 """
+GUESSED_TRAINER_PERCENT = 300
+"""The same for a holder that has trained, against a worker that has not.
+
+Those are compared by their games, which the holder may have played beside its own training.
+"""
 FAR_PERCENT = 200
 """A holder this much slower loses an item of unknown length however long it has run."""
 OVERDUE_ITEMS = 3
@@ -100,7 +105,8 @@ class Race:
         if not unit_us and self.is_far(kind):
             return True
         if kind == TRAININGS:
-            return (percent - TRAINER_PERCENT) * unit_us > 100 * _ran_us(item, log_ms)
+            least = GUESSED_TRAINER_PERCENT if kind in self.held and kind not in self.own else TRAINER_PERCENT
+            return (percent - least) * unit_us > 100 * _ran_us(item, log_ms)
         return (percent - SOONER_PERCENT) * (unit_us or self._game_us) * units > 100 * _ran_us(item, log_ms)
 
     def is_shared(self, item: Item, log_ms: int, held: int, own: int) -> bool:
