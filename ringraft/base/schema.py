@@ -452,15 +452,20 @@ class Object:
             elif name in self.refused:
                 faults.append(Fault(at, self.refused[name]))
             elif not self.open:
-                near = nearest(name.lower(), self.fields) if isinstance(name, str) else None
-                hint = f"; did you mean {near!r}?" if near else f"; known fields: {', '.join(sorted(self.fields))}"
-                faults.append(Fault(at, f"{shown(name)} is not a known field{hint}", "unknown_field"))
+                faults.append(Fault(at, f"{shown(name)} is not a known field; {self._hint(name)}", "unknown_field"))
         for name, known in self.fields.items():
             if known.required and name not in value:
                 at = f"{pointer}/{escape(name)}"
                 faults.append(known.advised(Fault(at, "is missing", known.missing_code), at))
         if self.one_of and sum(name in value for name in self.one_of) != 1:
             faults.append(Fault(pointer, f"must have exactly one of {', '.join(self.one_of)}"))
+
+    def _hint(self, unknown: object) -> str:
+        for name, known in self.fields.items():
+            if isinstance(known.type, Object) and unknown in known.type.fields:
+                return f"it belongs under {name!r}"
+        near = nearest(unknown.lower(), self.fields) if isinstance(unknown, str) else None
+        return f"did you mean {near!r}?" if near else f"known fields: {', '.join(sorted(self.fields))}"
 
     def json_schema(self) -> dict[str, Any]:
         """Return the JSON Schema.

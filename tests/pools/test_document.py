@@ -57,6 +57,7 @@ def test_other_spellings_give_the_same_pool(data):
         ("0.45", "$0.45", "('$0.45'); write dollars as a plain number"),
         ("0.45", "0,45", "('0,45'); write dollars as a plain number"),
         ("price_max_per_hour: 0.45\n", "", "price_max_per_hour is missing, and vast needs it"),
+        ("idle_s: 300", "traffic_price_max_per_gb: 0.02", "it belongs under 'vast'"),
         ("idle_s: 300", "idle_s: 5m", "('5m'); write seconds"),
         ("name: cheap", "name: My Pool", "use lower-case letters"),
         ("provider: vast", "provider: vastai", "did you mean 'vast'"),
