@@ -37,6 +37,7 @@ class Peer(KnownNode):
     reachable_via: Literal["direct", "relay"]
     drained: bool | None
     games_per_dollar: NotRequired[float]
+    is_late: NotRequired[bool]
     distrusted: NotRequired[Distrust]
     traffic: NotRequired[Traffic]
     out_of_service: NotRequired[list[OutOfService]]
@@ -341,6 +342,8 @@ class Machine(KnownNode, Loads):
     cost_per_hour: float | None
     games_per_dollar: float | None
     """The games that a dollar buys while it only plays; null without a price or a measured speed."""
+    is_late: bool
+    """Faster workers have taken over its self-play twice in a row, and it has completed none since."""
     leases: int
     work_ids: list[str]
     usage: Usage

@@ -14,6 +14,7 @@ from chaos.providers.server import stand_in
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
+from ringraft.state.training.records import PaceRecord
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import experiments
@@ -474,6 +475,10 @@ async def test_a_worker_that_is_out_of_service_shows_why_and_can_be_put_back(pag
         await page.shows("main", "bad out of service for a: 3 a attempts in a row failed")
         await page.go("#/machines")
         await page.shows("#node-bad", "bad is out of service")
+        node.replica.machine.tables.paces["good"] = PaceRecord("good", (), late=(("hex5_2p", 0, 2),))
+        await page.shows("#node-good", "It is late")
+        assert [one["node_id"] for one in await ok(ask.get("/peers")) if one.get("is_late")] == ["good"]
+        del node.replica.machine.tables.paces["good"]
         await confirm(page, "#node-bad button", "bad takes work again.")
         assert not node.replica.machine.tables.worker_faults
 

@@ -21,7 +21,7 @@ from ringraft.membership.base import Member
 from ringraft.responses import parts
 from ringraft.responses.cluster import ClusterStatus, ClusterSummary, Health, Leadership, Peer
 from ringraft.settings.tree import NodeEntry
-from ringraft.state.training.speeds import shown_per_dollar
+from ringraft.state.training.speeds import keeps_being_late, shown_per_dollar
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
@@ -339,6 +339,8 @@ def _peer(call: Call, member: Member) -> Peer:
             view["out_of_service"] = faults
         if (games := shown_per_dollar(tables, member.node_id)) is not None:
             view["games_per_dollar"] = games
+        if keeps_being_late(tables, member.node_id):
+            view["is_late"] = True
     return view
 
 

@@ -18,7 +18,7 @@ from ringraft.responses.cluster import Machines, MachineTotals, NodeState, Usage
 from ringraft.state.model import NO_TRAFFIC
 from ringraft.state.pools.machines import is_given_back
 from ringraft.state.tables import Tables
-from ringraft.state.training.speeds import shown_per_dollar
+from ringraft.state.training.speeds import keeps_being_late, shown_per_dollar
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
@@ -70,6 +70,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
         "work_ids": [tables.items[key].spec.work_id for key in islice(leases, WORK_IDS_MAX)],
         "cost_per_hour": machine.cost_per_hour,
         "games_per_dollar": shown_per_dollar(tables, member.node_id),
+        "is_late": keeps_being_late(tables, member.node_id),
         "usage": _added(sums.values()),
         "traffic": traffic_view(NO_TRAFFIC if moved is None else moved.traffic),
         "gpus": [

@@ -78,6 +78,12 @@ def lateness(tables: TrainingTables, node_id: str, variant: str) -> tuple[bool, 
     return False, 0
 
 
+def keeps_being_late(tables: TrainingTables, node_id: str) -> bool:
+    """Whether the node was found late twice in a row. Once can be chance."""
+    record = tables.paces.get(node_id.lower())
+    return record is not None and any(count > 1 for _, _, count in record.late)
+
+
 def plays(tables: TrainingTables, node_id: str) -> bool:
     """Whether the node takes self-play, and so can be measured."""
     node = tables.nodes.get(node_id)

@@ -103,13 +103,16 @@ def test_times_of_cheaper_games_do_not_make_a_slow_machine_look_fast():
 def test_a_late_machine_gets_ever_rarer_trials_until_it_completes_games():
     queue = Loops(fast=1)
     trials = ((0, 0, True), (15, 1, True), (5, 1.4, True), (70, 1, True), (10, 0, False))
+    shown = []
     for pause, ran, is_taken in trials:
         queue.do(ops.Tick(), pause * ITEM_MS)
         queue.round(1)
         [held], taken = queue.start("new"), queue.start("fast", step_ms=round(ran * ITEM_MS))
         assert bool(taken) == is_taken
         assert queue.finish(taken[0] if taken else held, ITEM_MS) == "done"
+        shown.append(speeds.keeps_being_late(queue.machine.tables, "New"))
     assert not queue.machine.tables.paces["new"].late
+    assert shown == [False, False, True, True, False]
 
 
 def test_a_machine_that_has_become_slow_is_waited_for_once():
@@ -120,10 +123,14 @@ def test_a_machine_that_has_become_slow_is_waited_for_once():
         assert queue.finish(queue.start("other", step_ms=ran_ms)[0], ITEM_MS) == "done"
 
 
-@pytest.mark.parametrize(("slower", "is_taken"), [(1.4, False), (1.6, True)])
-def test_a_training_moves_only_from_a_much_slower_machine(slower, is_taken):
+@pytest.mark.parametrize(
+    ("trained", "slower", "is_taken"),
+    [(("slow", "fast"), 1.4, False), (("slow", "fast"), 1.6, True), (("slow",), 2.9, False), (("slow",), 3.1, True)],
+)
+def test_a_training_moves_only_from_a_much_slower_machine(trained, slower, is_taken):
     queue = Loops(slow=slower, fast=1)
-    queue.measure("slow", 1, work_type="training")
+    for node in trained:
+        queue.measure(node, slower if node == "slow" else 1, work_type="training")
     queue.round(1, work_type="training")
     queue.start("slow")
     assert bool(queue.claim("fast")) == is_taken
