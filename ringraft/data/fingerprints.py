@@ -7,6 +7,7 @@ build and scan them with numpy, and the event loop looks up single files.
 
 from __future__ import annotations
 
+import ctypes
 import hashlib
 import secrets
 from bisect import bisect_left
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 _KEYED: Final = hashlib.blake2b(digest_size=8, key=secrets.token_bytes(16))
+_malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
 def fingerprint(sha256: bytes) -> int:
@@ -40,3 +42,9 @@ def among(table: Sequence[int] | NDArray[Any], keys: NDArray[Any]) -> NDArray[An
     known = np.asarray(table, np.uint64)
     found: NDArray[Any] = known[np.searchsorted(known, keys).clip(max=len(known) - 1)] == keys
     return found
+
+
+def release_freed_memory() -> None:
+    """Call it in a thread after building tables, because glibc keeps their temporary arrays in each thread's heap."""
+    if _malloc_trim is not None:
+        _malloc_trim(0)

@@ -17,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.data.fingerprints import among, fingerprint, position
+from ringraft.data.fingerprints import among, fingerprint, position, release_freed_memory
 from ringraft.state.records import GamesPageRecord, VolumeRecord
 from ringraft.state.training.pages import rows_of
 from ringraft.state.training.volumes import totals_of
@@ -124,6 +124,7 @@ class GameAges:
         """``kept`` are the referenced files, which do not count towards the ``limit`` of bytes."""
         async with self._lock:
             listed = await asyncio.to_thread(_newest_of_each, await digest_of(pages))
+            await asyncio.to_thread(release_freed_memory)
             keys, left = array("Q"), iter(kept if limit else ())
             while some := list(islice(left, FILES_AT_ONCE)):
                 keys.extend(map(fingerprint, map(bytes.fromhex, some)))
@@ -133,6 +134,9 @@ class GameAges:
             except OSError:  # Someone has deleted a digest. The sealer makes them all again.
                 self.digests.clear()
                 return await asyncio.to_thread(self._games, listed, volumes, {}, limit, keys)
+            finally:
+                del listed
+                await asyncio.to_thread(release_freed_memory)
 
     def _games(
         self, listed: NDArray[Any], volumes: Sequence[VolumeRecord], digests: Mapping[bytes, Path],
