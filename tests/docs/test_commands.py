@@ -49,6 +49,8 @@ TESTED_ELSEWHERE = {
     "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772": "tests/rescue/test_recover.py",
     "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772 --confirm CLUSTER_ID": "tests/rescue/test_recover.py",
     "ringraft data check --repair backup-files": "tests/integration/test_keeping_files.py",
+    "ringraft doctor": "tests/integration/test_operators.py",
+    "ringraft game check nim": "tests/games/test_check.py",
     "bin/demo": "tests/cli/demo/test_processes.py",
     "ringraft notify add": "tests/integration/test_notify.py",
     "ringraft notify test": "tests/integration/test_notify.py",
@@ -122,7 +124,9 @@ class Terminal:
             script.chmod(0o755)
         (self.directory / "installed" / "python").symlink_to(sys.executable)
         (self.directory / "my.yaml").write_text("raft: {election_min_ms: 400, election_max_ms: 800}\n")
-        (self.directory / "net.onnx").write_text("weights")
+        for name in ("net.onnx", "old/selfplay/games", "old/best.npz", "old/trainer/weights"):
+            (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.directory / name).write_text(name)
         (self.directory / "train.py").write_text("print('trained')\n")
 
     def type(self, line: str) -> str:
