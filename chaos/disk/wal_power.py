@@ -16,6 +16,8 @@ from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 RUN_S_MAX = 0.2
+SYNCS_PER_S_MIN = 50
+"""A slower process runs for longer. Otherwise a busy machine would cut the power before anything is written."""
 CUTS_PER_VOLUME = 50
 """After this many cuts the file system is recreated, so that first starts are tested repeatedly."""
 
@@ -52,7 +54,9 @@ def cut_wal_power(folder: Path, *, cuts: int, seed: int, show: Callable[[Results
 def _cut_once(volume: Volume, model: WalModel, seed: int, run_s: float) -> None:
     process = WalProcess(volume.path / "data", seed)
     try:
-        process.read_output(time.monotonic() + run_s)
+        has_ended = process.read_output(time.monotonic() + run_s)
+        while not has_ended and process.output.count(b"synced") < int(run_s * SYNCS_PER_S_MIN):
+            has_ended = process.read_output(time.monotonic() + run_s / 10)
     finally:
         process.kill()
         volume.cut()

@@ -44,15 +44,19 @@ def test_dense_faults_cause_no_violation(seed: int) -> None:
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"
 
 
-@pytest.mark.parametrize("seed", sampled(range(14, 200, 20), usual=[14]))
-def test_forks_and_restores_among_faults_cause_no_violation(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("first", sampled(range(14, 200, 20), usual=[14]))
+def test_forks_and_restores_among_faults_cause_no_violation(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Any change of the rules changes what a seed does. So seeds run until one has had both commands."""
     seen = []
     monkeypatch.setattr(
         world, "history_command", lambda rng, tables: seen.append(tables) or history_command(rng, tables)
     )
-    result = simulate(SeedSpec(seed, 20.0, 3))
-    assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --nodes 3 --timeline"
-    assert any(one.forked_from for one in seen[-1].ancestries.values()) and seen[-1].game_histories
+    for seed in range(first, first + 1000, 200):
+        result = simulate(SeedSpec(seed, 20.0, 3))
+        assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --nodes 3 --timeline"
+        if any(one.forked_from for one in seen[-1].ancestries.values()) and seen[-1].game_histories:
+            return
+    pytest.fail("no seed has had both a fork and a restore")
 
 
 def test_a_loop_with_rollbacks_keeps_to_one_line() -> None:

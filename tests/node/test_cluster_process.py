@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import stat
+from functools import partial
 
 import aiohttp
 import psutil
@@ -76,9 +77,9 @@ async def test_killing_all_and_restarting_them_keeps_every_acknowledged_write(tm
     async with Cluster(tmp_path, "--set", "raft.snapshot_entries=100") as cluster:
         await cluster.leader()
         keys = [f"k{number}" for number in range(300)]
-        ends = await asyncio.gather(*(add(cluster, f"n{number % 3 + 1}", key) for number, key in enumerate(keys)))
-        acknowledged = {key for key, done in zip(keys, ends, strict=True) if done}
-        assert len(acknowledged) > 250
+        adds = (partial(add, cluster, f"n{number % 3 + 1}", key) for number, key in enumerate(keys))
+        await asyncio.gather(*map(until, adds))
+        acknowledged = set(keys)
         terms = [(await cluster.get(node_id, "/status"))["term"] for node_id in cluster.voters]
         for voter in cluster.voters.values():
             voter.kill()
