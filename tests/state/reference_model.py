@@ -1298,6 +1298,7 @@ class NaiveQueue:
         for item in held:
             self._note(item, "released")
             self._free(item, "released")
+            item.grant.answers["release"] = Done({"status": "released"})
             item.progress = None
         return Done({"status": "distrusted", "released": len(held), "cancelled": len(added)})
 

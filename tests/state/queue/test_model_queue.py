@@ -841,6 +841,15 @@ TestQueue = pytest.mark.timeout(3600)(QueueBesideModel.TestCase)
 TestQueue.settings = PROFILE
 
 
+def test_a_worker_may_release_the_lease_that_its_distrust_has_released() -> None:
+    state = QueueBesideModel()
+    state.begin(Limits(), [NewItem("selfplay", msgpack.packb({}))])
+    state.work("n1", 1, True, 0)
+    state.distrust_a_holder(0, 0, False)
+    state.release(0, None, 0, False, 0)
+    state.both_are_the_same()
+
+
 def test_the_strategies_cover_every_field_of_a_new_item() -> None:
     """A field that is added to NewItem must be drawn here too, unless it has a test of its own."""
     drawn = {
