@@ -42,7 +42,7 @@ class GangMember(TypedDict):
     node_id: str
 
 
-class Gang(TypedDict):
+class ItemGang(TypedDict):
     size: int
     timeout_s: float
     rank: int | None
@@ -98,7 +98,7 @@ class WorkItem(TypedDict):
     unique_key: str | None
     group: str | None
     parent: str | None
-    gang: Gang | None
+    gang: ItemGang | None
     created_at: Time
     started_at: Time | None
     finished_at: Time | None

@@ -11,10 +11,10 @@ from ringraft.responses import parts, ratings, training
 from ringraft.responses.work import (
     Attempt,
     AttemptOutcome,
-    Gang,
     GangMember,
     ItemCheckpoint,
     ItemDataset,
+    ItemGang,
     Lease,
     QueueCounts,
     QueueStatus,
@@ -204,7 +204,7 @@ def item_on(one: Item, node_id: str) -> WorkItem:
     return item(one, None if member is None else member.token)
 
 
-def _gang(one: Item, lease: Lease | None, token: int | None) -> Gang:
+def _gang(one: Item, lease: Lease | None, token: int | None) -> ItemGang:
     """The gang's size and members. Updates ``lease`` to that of the member with ``token``."""
     new, rank = one.spec.new, None
     if lease is not None:

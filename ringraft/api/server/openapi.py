@@ -355,8 +355,8 @@ def _schema(body: Any, schemas: Doc) -> Doc:
         return {"type": "string", "format": "binary"}
     (schema,), named = msgspec.json.schema_components([body], ref_template=SCHEMAS + "{name}")
     for name, own in named.items():
-        if schemas.setdefault(name, own) != own:
-            raise TypeError(f"two types of responses are named {name}; rename one")
+        if schemas.setdefault(name, own) != own or name in SHARED_MEMBERS.values():
+            raise TypeError(f"two types of requests or responses are named {name}; rename one")
     return schema
 
 

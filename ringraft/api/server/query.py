@@ -41,7 +41,7 @@ def parse_text(schema: Schema, text: str) -> object:
         case Integer():
             return int(text.partition(".")[0]) if re.fullmatch(r"-?[0-9]{1,17}(\.0{1,17})?", text) else text
         case Number():
-            if re.fullmatch(r"-?[0-9]{1,17}(\.[0-9]{1,17})?([eE][-+]?[0-9]{1,2})?", text):
+            if re.fullmatch(r"-?[0-9]{1,17}(\.[0-9]{1,24})?([eE][-+]?[0-9]{1,3})?", text):
                 return int(text) if text.lstrip("-").isdigit() else float(text)
             return text
         case Boolean():

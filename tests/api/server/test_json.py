@@ -12,6 +12,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ringraft.api.server import rfc3339, strictjson
+from ringraft.api.server.query import parse_text
+from ringraft.base.schema import Number
 from ringraft.state import view
 from tests.api.fake_node import ApiClient, FakeNode, one_node
 from tests.breadth import examples
@@ -259,3 +261,8 @@ def test_an_ambiguous_frame_is_refused(body: bytes) -> None:
 @example([[0] * 16, [0] * 65_536, {str(n): n for n in range(16)}])
 def test_payloads_are_stored_with_the_bytes_of_the_msgpack_library(value: object) -> None:
     assert strictjson.pack(value) == msgpack.packb(value)
+
+
+@pytest.mark.parametrize("number", [0.00012345678901234567, 2.2250738585072014e-308])
+def test_a_query_takes_a_number_as_python_prints_it(number):
+    assert parse_text(Number(), repr(number)) == number
