@@ -203,7 +203,13 @@ def test_an_endless_loop_pools_and_receivers_go_on_after_the_upgrade(cluster, ex
     cluster.post("n1", "/loop/resume", {"id": expected["endless loop"]}).ok()
     cluster.worker("w2", *WITH_SECRET, "--set", "worker.allow_code=true", "--set", "worker.slots=2",
                    "--set", "worker.work_types=plan,selfplay,training,evaluation")  # fmt: skip
-    eventually(lambda: cluster.get("n1", status).ok()["generation"] > old["generation"] + 1)
+
+    def has_trained_twice():
+        # The recorded cluster quarantines after one failure, and a gate fails once if another promotes meanwhile.
+        cluster.post("n1", "/work/quarantine/lift", {"work_type": "plan", "config": "nim_2p"})
+        return cluster.get("n1", status).ok()["generation"] > old["generation"] + 1
+
+    eventually(has_trained_twice)
     # The generations keep their numbers, and the first new one goes on from the state that the release left.
     rows = {one["generation"]: one for one in cluster.get("n1", f"/models/{old['config']}/generations").ok()["items"]}
     assert all(rows[one["number"]]["model"] == one["model"] for one in old["history"])

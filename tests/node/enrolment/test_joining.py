@@ -119,7 +119,7 @@ def test_a_clone_of_an_enrolled_data_directory_becomes_a_new_node(cluster):
     token = cluster.join_token()
     original, clone = cluster.machine(token), cluster.machine(token)
     node_id = cluster.joined(original)
-    shutil.copytree(original.data_dir, clone.data_dir, ignore=shutil.ignore_patterns("*.sock"))
+    shutil.copytree(original.data_dir, clone.data_dir, ignore=shutil.ignore_patterns("*.sock", "*.new"))
     assert clone.start().wait_ready().ready["node_id"] == node_id
     other = clone.wait_ready().ready["node_id"]
     assert other != node_id and kept(clone)["token"] != kept(original)["token"]

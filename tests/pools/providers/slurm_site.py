@@ -32,6 +32,7 @@ LOGIN = "root@127.0.0.1:2222"
 CONFIGURATION = """\
 ClusterName=test
 SlurmctldHost=localhost(127.0.0.1)
+MinJobAge=86400
 SlurmUser=root
 AuthType=auth/munge
 AuthInfo=socket={folder}/munge.socket
