@@ -46,6 +46,8 @@ for name in ("pyspiel", "obstore"):
 """
 """Loads the compiled modules, which fails if they need newer system libraries."""
 COMMAND = '#!/bin/sh\nexec "$(dirname "$0")/python" -I -m ringraft "$@"\n'
+STAND_IN = importlib.resources.files("ringraft.fleet.bare").joinpath("deferred.py").read_text("utf-8")
+"""Read at the start, because this program's archive is deleted before an upgrade needs it."""
 PIECE_BYTES = 1 << 20
 PROGRESS_BYTES = 16 << 20
 
@@ -271,10 +273,9 @@ def _create_environment(directory: Path) -> Path:
 def _defer(directory: Path, modules: list[str]) -> None:
     """Put a stand-in for each module on the path, before the image's packages."""
     environment = directory / "venv"
-    source = importlib.resources.files("ringraft.fleet.bare").joinpath("deferred.py").read_text("utf-8")
     (environment / STAND_INS).mkdir()
     for name in filter(str.isidentifier, modules):
-        write(environment / STAND_INS / f"{name}.py", source, 0o644)
+        write(environment / STAND_INS / f"{name}.py", STAND_IN, 0o644)
     write(environment / WANTED, "", 0o666)  # Programs may run as another user.
     link(environment / LINK, STAND_INS)
     write(_site(directory) / "deferred.pth", f"{os.path.relpath(environment / LINK, _site(directory))}\n", 0o644)
