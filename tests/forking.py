@@ -27,6 +27,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
+from tests.waiting import HANG_S
+
 ROOT = Path(__file__).parents[1]
 MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "tests.membership.conformance.member")
 """The modules that can be started by forking."""
@@ -140,23 +142,24 @@ def _may_fork(module: str, cwd: Path, environment: Mapping[str, str]) -> bool:
 
 
 def run(
-    *command: str, cwd: Path = ROOT, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
+    *command: str, cwd: Path = ROOT, environment: Mapping[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
     """Run ``python -m`` with ``command`` until it exits, and capture its output."""
     with tempfile.TemporaryFile("w+") as errors:
         process = start(command, errors, cwd=cwd, environment=environment)
-        timer = threading.Timer(timeout_s, process.kill)
+        timer = threading.Timer(HANG_S, process.kill)
         timer.start()
         try:
             out = process.stdout.read()
             code = process.wait()
-            assert not timer.finished.is_set(), f"{command} did not end within {timeout_s} s"
+            has_hung = timer.finished.is_set()
         finally:
             timer.cancel()
             process.kill()
             process.wait()
             process.stdout.close()
         errors.seek(0)
+        assert not has_hung, f"{command} did not end within {HANG_S:g} s:\n{errors.read()}"
         return subprocess.CompletedProcess(command, code, out, errors.read())
 
 

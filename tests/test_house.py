@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import HANG_S
+
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "ringraft"
 FUNCTION_LINES_MAX = 70
@@ -296,8 +298,6 @@ def trees_of_tests() -> dict[str, ast.Module]:
     return trees
 
 
-TIMEOUT_S_MIN = 30
-"""A shorter time-out can end a correct test on a busy machine."""
 REAL_CLOCKS = {"time.monotonic", "time.perf_counter", "time.time", "asyncio.get_running_loop().time"}
 TIMEOUT_POSITIONS = {"wait": 0, "join": 0, "result": 0, "settimeout": 0, "wait_for": 1, "eventually": 1}
 """Functions and methods that take a time-out, and its position among their arguments."""
@@ -328,11 +328,7 @@ def short_timeouts(tree: ast.Module) -> Iterator[int]:
         given += [keyword.value for keyword in call.keywords if keyword.arg in names]
         for value in (constants.get(dotted(one), one) for one in given):
             # With a time-out of 0 a call only looks, and does not wait.
-            if (
-                isinstance(value, ast.Constant)
-                and type(value.value) in (int, float)
-                and 0 < value.value < TIMEOUT_S_MIN
-            ):
+            if isinstance(value, ast.Constant) and type(value.value) in (int, float) and 0 < value.value < HANG_S:
                 yield call.lineno
 
 

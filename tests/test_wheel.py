@@ -17,9 +17,9 @@ import pytest
 from packaging.requirements import Requirement
 
 from ringraft.base.extras import requirements
+from tests.waiting import HANG_S
 
 ROOT = Path(__file__).resolve().parent.parent
-RUN_S = 100
 EVERY_HELP = """
 import click
 from ringraft.cli.main import ringraft
@@ -60,7 +60,7 @@ class Installed:
     def run(self, program, *words):
         command = [self.bin / program, *words]
         return subprocess.run(
-            command, cwd=self.directory, env=self.environment, capture_output=True, text=True, timeout=RUN_S
+            command, cwd=self.directory, env=self.environment, capture_output=True, text=True, timeout=HANG_S
         )
 
     def output(self, program, *words):
@@ -103,13 +103,13 @@ def link_required(lines, site):
 def installed(tmp_path_factory):
     made = Installed(tmp_path_factory.mktemp("wheel"))
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", made.directory]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=RUN_S)
+    subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=HANG_S)
     (wheel,) = made.directory.glob("ringraft-*.whl")
     venv.create(made.directory / "venv", symlinks=True)
     (metadata,) = importlib.metadata.distributions(path=[str(wheel)])
     link_required(metadata.requires, made.site)
     install = [sys.executable, "-I", "-m", "pip", "--python", made.bin / "python", "install", "--no-index", wheel]
-    done = subprocess.run(install, env=made.environment, capture_output=True, text=True, timeout=RUN_S)
+    done = subprocess.run(install, env=made.environment, capture_output=True, text=True, timeout=HANG_S)
     assert done.returncode == 0, done.stderr
     return made
 

@@ -16,6 +16,8 @@ from types import ModuleType
 
 import pytest
 
+from tests.waiting import HANG_S
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 
@@ -103,7 +105,7 @@ def test_interpreter_that_has_every_locked_package_is_used_as_it_is(
 @pytest.mark.parametrize("runner", [["sh"], [sys.executable], []])
 def test_scripts_run_with_sh_with_python_and_directly(runner: list[str]) -> None:
     script = str(ROOT / "bin" / "ringraft-voter")
-    done = subprocess.run([*runner, script, "--help"], capture_output=True, text=True, timeout=100, check=False)
+    done = subprocess.run([*runner, script, "--help"], capture_output=True, text=True, timeout=HANG_S, check=False)
     assert done.returncode == 0, done.stderr
     assert "--peers" in done.stdout
 

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 
 from ringraft.cli.cluster.node import node
 from tests.node.processes import free_ports
+from tests.waiting import HANG_S
 
 SCRIPT = Path(__file__).parents[2] / "bin" / "p2p_orchestrator.py"
 PEERS = "my-node=127.0.0.1:1,b=127.0.0.1:2,c=127.0.0.1:3"
@@ -47,7 +48,7 @@ def test_started_alone_it_completes_a_selfplay_request(tmp_path):
 
     def call(path, body=None):
         request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, {"Content-Type": "application/json"})
-        with opener.open(request, timeout=90) as answer:
+        with opener.open(request, timeout=HANG_S) as answer:
             return json.load(answer)
 
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as process:

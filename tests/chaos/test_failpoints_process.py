@@ -10,14 +10,12 @@ import pytest
 from tests import forking
 from tests.node.processes import VoterProcess, free_ports
 
-READY_S = 60.0
-
 
 def run_voter(directory: Path, failpoint: str) -> tuple[int, str]:
     """Run a single voter with a failpoint until it exits, and return its exit code and stderr."""
     ended = forking.run(
         "ringraft.cli.voter", "--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(directory / "n1"),
-        environment=forking.clean_environment() | {"RINGRAFT_FAILPOINT": failpoint}, timeout_s=READY_S,
+        environment=forking.clean_environment() | {"RINGRAFT_FAILPOINT": failpoint},
     )  # fmt: skip
     return ended.returncode, ended.stderr
 

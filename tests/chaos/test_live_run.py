@@ -17,6 +17,7 @@ from chaos.live import namespaces
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 from chaos.run.__main__ import read_plan
 from chaos.run.plan import RunPlan
+from tests.waiting import HANG_S
 
 PLANTED = Path(chaos.__file__).parent / "scenarios" / "planted"
 SHORT = ("--env", "loopback", "--duration", "6s", "--faults", "kill,pause")
@@ -25,7 +26,7 @@ SHORT = ("--env", "loopback", "--duration", "6s", "--faults", "kill,pause")
 def run_chaos(*arguments: str) -> tuple[int, str, str]:
     """Run ``ringraft-chaos``, and return its exit code, stdout and stderr."""
     done = subprocess.run(
-        [sys.executable, "-m", "chaos.run", *arguments], capture_output=True, text=True, timeout=220, check=False
+        [sys.executable, "-m", "chaos.run", *arguments], capture_output=True, text=True, timeout=HANG_S, check=False
     )
     return done.returncode, done.stdout, done.stderr
 

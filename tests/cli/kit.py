@@ -19,11 +19,9 @@ from pathlib import Path
 import click
 
 from tests import forking
+from tests.waiting import HANG_S
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-
-
-DEADLINE_S = 60.0
 
 
 def environment(tmp_path: Path) -> dict[str, str]:
@@ -34,7 +32,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
 
 
 def run(tmp_path: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    return forking.run("ringraft", *words, cwd=tmp_path, environment=environment(tmp_path), timeout_s=DEADLINE_S)
+    return forking.run("ringraft", *words, cwd=tmp_path, environment=environment(tmp_path))
 
 
 def start_process(tmp_path: Path, *words: str) -> subprocess.Popen[str]:
@@ -49,7 +47,7 @@ def start_process(tmp_path: Path, *words: str) -> subprocess.Popen[str]:
 def stop_process(process: subprocess.Popen[str]) -> int:
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)
-    process.communicate(timeout=DEADLINE_S)
+    process.communicate(timeout=HANG_S)
     return process.returncode
 
 

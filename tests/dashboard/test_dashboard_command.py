@@ -19,6 +19,7 @@ from tests import forking
 from tests.dashboard.browser import browser, needs_chromium
 from tests.dashboard.sample_cluster import SECRET
 from tests.integration.cluster import Cluster
+from tests.waiting import HANG_S
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +54,7 @@ def url(cluster):
             yield json.loads(process.stdout.readline())["url"]
         finally:
             process.terminate()
-            code = process.wait(30)
+            code = process.wait(HANG_S)
             process.stdout.close()
         errors.seek(0)
         assert (code, errors.read()) == (0, "")

@@ -28,7 +28,7 @@ import pytest
 from tests.defences.secured_cluster import SECRET, SecuredCluster, port_of, send_raw
 from tests.integration.cluster import clean_environment, fresh
 from tests.integration.raw_http import UPGRADE, memory_bytes
-from tests.waiting import eventually
+from tests.waiting import HANG_S, eventually
 
 MIB = 1024 * 1024
 RISE_BYTES_MAX = 64 * MIB
@@ -254,7 +254,7 @@ def test_a_workers_result_is_escaped_in_responses_and_terminals(secured: Secured
     for form in ((), ("-o", "yaml"), ("-o", "json")):
         done = subprocess.run(
             [sys.executable, "-m", "ringraft", "work", "show", work_id, *form],
-            env=environment, capture_output=True, timeout=60, check=True,
+            env=environment, capture_output=True, timeout=HANG_S, check=True,
         )  # fmt: skip
         assert b"script" in done.stdout
         assert not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", done.stdout), done.stdout

@@ -35,7 +35,7 @@ def test_every_program_of_the_page_does_what_the_page_says(tmp_path: Path) -> No
         ending = [program for program in PROGRAMS if "until Ctrl-C" not in program and program != TRAINING]
         for program, expected in zip(ending, EXPECTED_OUTPUTS, strict=True):
             process = start_program(program, cluster, tmp_path / "output")
-            status, text = process.wait(60), (tmp_path / "output").read_text()
+            status, text = process.wait(HANG_S), (tmp_path / "output").read_text()
             assert (status, expected in text) == (0, True), text
         events_output = tmp_path / "lasting1"
         eventually(

@@ -31,7 +31,7 @@ class Reader:
     def type(self, line: str) -> str:
         words = shlex.split(line)
         if words[0] == "ringraft":
-            done = forking.run(*words, cwd=self.directory, environment=self.environment, timeout_s=END_S)
+            done = forking.run(*words, cwd=self.directory, environment=self.environment)
         else:
             done = subprocess.run(words, cwd=self.directory, capture_output=True, text=True, check=False)
         assert done.returncode == 0, (line, done.stdout, done.stderr)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from tests.fleet.machines import ROOT, Machines, make_locks
+from tests.waiting import HANG_S
 
 BROKEN = {"ringraft/node/run.py": "\nraise RuntimeError('this release is broken')\n"}
 
@@ -45,7 +46,7 @@ def writing(machines: Machines, voters: Sequence[str], token_file: str) -> Itera
     wrote: dict[str, Any] = {}
     try:
         yield wrote
-        wrote |= json.loads(load.communicate("", timeout=60)[0])
+        wrote |= json.loads(load.communicate("", timeout=HANG_S)[0])
     finally:
         if load.poll() is None:
             load.kill()

@@ -22,6 +22,7 @@ from ringraft.fleet.onhost import verbs
 from ringraft.fleet.onhost.prefix import process_identity
 from ringraft.fleet.ssh import program
 from tests.cli.fake_node import FakeNode
+from tests.waiting import HANG_S
 from tests.wording import Naming
 
 CLOSED_URL = "http://127.0.0.1:9"
@@ -39,7 +40,7 @@ class Host:
     def do(self, verb: str, **params: Any) -> dict[str, Any]:
         done = subprocess.run(
             [sys.executable, "-I", str(self.program), verb, "192.0.2.9 1 192.0.2.1 22"], capture_output=True, text=True,
-            input=json.dumps({"prefix": str(self.prefix), **params}), timeout=60, check=True,
+            input=json.dumps({"prefix": str(self.prefix), **params}), timeout=HANG_S, check=True,
         )  # fmt: skip
         assert done.stderr == ""
         answer: dict[str, Any] = json.loads(done.stdout)

@@ -21,6 +21,7 @@ from ringraft.fleet.release import CannotBuild, Release, Source, make_release
 from ringraft.fleet.ssh import program
 from ringraft.release import archives
 from tests.fleet.machines import ROOT, make_locks, make_wheel
+from tests.waiting import HANG_S
 
 
 def make(source: Source, workspace: Path) -> Release:
@@ -149,7 +150,7 @@ def test_the_real_locks_install_on_a_host_without_network(tmp_path: Path) -> Non
     release = make(Source(ROOT, ships_wheels=True), tmp_path / "w")
     python = install(tmp_path, release) / "bin" / "python"
     completed = subprocess.run(
-        [python, "-I", "-m", "ringraft", "fleet", "--help"], capture_output=True, text=True, check=True, timeout=60
+        [python, "-I", "-m", "ringraft", "fleet", "--help"], capture_output=True, text=True, check=True, timeout=HANG_S
     )
     assert "rollback" in completed.stdout
 
@@ -187,6 +188,6 @@ def test_the_containerfile_build_steps_run(tmp_path: Path) -> None:
     entry = json.loads(re.findall(r"^ENTRYPOINT (.+)$", CONTAINER, re.MULTILINE)[0])
     command = [word.replace("/opt/ringraft", str(target)) for word in entry]
     completed = subprocess.run(
-        [*command, "--version"], capture_output=True, text=True, check=True, timeout=60, cwd=tmp_path
+        [*command, "--version"], capture_output=True, text=True, check=True, timeout=HANG_S, cwd=tmp_path
     )
     assert ringraft.__version__ in completed.stdout

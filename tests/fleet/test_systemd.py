@@ -14,7 +14,7 @@ import pytest
 
 from tests.fleet.machines import ROOT, Machines, make_locks, make_wheel, missing, run
 from tests.fleet.releases import BROKEN, outcome, release_options, succeeds
-from tests.waiting import eventually, leave_time
+from tests.waiting import HANG_S, eventually, leave_time
 
 PYTHON = "/usr/bin/python3"
 SITE = "/srv/packages"
@@ -87,7 +87,7 @@ class Booted(Machines):
                 leave_time(0.5, for_="the first SIGTERM to arrive; systemd-nspawn stops at once on a second")
                 process.terminate()
                 try:
-                    process.wait(30)
+                    process.wait(HANG_S)
                 except subprocess.TimeoutExpired:
                     process.kill()
         super().close()

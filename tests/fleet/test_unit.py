@@ -14,6 +14,7 @@ from ringraft.base.schema import Checker
 from ringraft.fleet.onhost.prefix import SYSTEMCTL_STOP_S
 from ringraft.fleet.unit import unit_text
 from ringraft.worker.leases.slots import REPORT_S_MAX, SAVE_S_MAX
+from tests.waiting import HANG_S
 
 ANALYZE = shutil.which("systemd-analyze")
 EXPOSURE_MAX = {True: 2.0, False: 3.0}
@@ -32,11 +33,11 @@ def test_the_unit_verifies_and_has_a_low_exposure_score(tmp_path: Path, only_vot
     unit = tmp_path / "ringraft-node.service"
     unit.write_text(unit_text(str(prefix), only_votes=only_votes, has_secret=True))
     command = [str(ANALYZE), "verify", "--man=no", str(unit)]
-    verified = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    verified = subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=False)
     assert str(unit.name) not in verified.stderr, verified.stderr
     rated = subprocess.run(
         [str(ANALYZE), "security", "--offline=true", "--no-pager", str(unit)],
-        capture_output=True, text=True, timeout=60, check=False,
+        capture_output=True, text=True, timeout=HANG_S, check=False,
     )  # fmt: skip
     found = re.search(r"Overall exposure level for \S+: ([\d.]+)", rated.stdout)
     assert found is not None, rated

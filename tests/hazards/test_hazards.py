@@ -46,6 +46,8 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import HANG_S
+
 ROOT = Path(__file__).resolve().parents[2]
 
 Fact = Any
@@ -91,7 +93,7 @@ def observe(hazard: str, scratch: Path) -> dict[str, Any]:
         env={**os.environ, "PYTHONHASHSEED": "0"},
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=HANG_S,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -177,7 +177,7 @@ class Process:
 
 def refused_start(module: str, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
     """Run a node that must refuse to start with exit code 2 and no stdout. Return its stderr."""
-    found = forking.run(module, *arguments, environment=clean_environment() | dict(environment or {}), timeout_s=HANG_S)
+    found = forking.run(module, *arguments, environment=clean_environment() | dict(environment or {}))
     assert found.returncode == 2, (found.returncode, found.stdout, found.stderr)
     assert not found.stdout
     assert "Traceback" not in found.stderr, found.stderr

@@ -4,7 +4,7 @@ import yaml
 
 from tests import forking
 from tests.integration.cluster import Cluster
-from tests.waiting import HANG_S, eventually
+from tests.waiting import eventually
 
 SECRET = "s" * 32
 SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
@@ -20,7 +20,7 @@ class Loops(Cluster):
     def cli(self, *words, code=0):
         address = ",".join(node.url for name, node in self.nodes.items() if name.startswith("n") and node.alive)
         environment = forking.clean_environment() | {"RINGRAFT_ADDR": address, "RINGRAFT_TOKEN": SECRET}
-        found = forking.run("ringraft", *words, environment=environment, timeout_s=HANG_S)
+        found = forking.run("ringraft", *words, environment=environment)
         assert found.returncode == code, found.stderr
         return found
 

@@ -32,7 +32,7 @@ SUMS = ("games", "rows", "files", "bytes")
 def cli(cluster, *words):
     addresses = ",".join(node.url for name, node in cluster.nodes.items() if name.startswith("n"))
     environment = forking.clean_environment() | {"RINGRAFT_ADDR": addresses, "RINGRAFT_TOKEN": SECRET}
-    return forking.run("ringraft", *map(str, words), environment=environment, timeout_s=120)
+    return forking.run("ringraft", *map(str, words), environment=environment)
 
 
 def answer(cluster, *words):

@@ -7,6 +7,7 @@ import sys
 
 from ringraft.client import SyncQueue
 from tests.integration.cluster import Cluster, clean_environment, refused_start
+from tests.waiting import HANG_S
 
 SCRIPT = """
 cd "$RINGRAFT_OUTPUT_DIR"; mkdir run
@@ -19,7 +20,7 @@ EXECUTORS = json.dumps({"t-train": {"command": ["sh", "-ec", SCRIPT], "inputs": 
 def test_files_keep_their_names_and_outlive_the_nodes_that_took_them(tmp_path):
     def ringraft(node, *arguments):
         command = [sys.executable, "-m", "ringraft", *map(str, arguments), "--addr", cluster.nodes[node].url]
-        done = subprocess.run(command, capture_output=True, text=True, env=clean_environment(), timeout=100)
+        done = subprocess.run(command, capture_output=True, text=True, env=clean_environment(), timeout=HANG_S)
         assert done.returncode == 0, done.stderr
         return done.stdout
 

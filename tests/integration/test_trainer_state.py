@@ -43,7 +43,7 @@ echo "{\\"wins\\": $wins, \\"draws\\": 0, \\"losses\\": $(($3 - wins))}" """,
 def answer(cluster, *words):
     addresses = ",".join(node.url for name, node in cluster.nodes.items() if name.startswith("n"))
     environment = forking.clean_environment() | {"RINGRAFT_ADDR": addresses, "RINGRAFT_TOKEN": SECRET}
-    ran = forking.run("ringraft", *map(str, words), "--json", environment=environment, timeout_s=120)
+    ran = forking.run("ringraft", *map(str, words), "--json", environment=environment)
     assert ran.returncode == 0, ran.stderr
     return json.loads(ran.stdout)
 

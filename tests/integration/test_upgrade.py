@@ -68,7 +68,7 @@ class Upgraded(Loops):
         """Run a command of the last release."""
         given = self.of_old | {"RINGRAFT_ADDR": self.nodes["n1"].url, "RINGRAFT_TOKEN": SECRET}
         environment = forking.clean_environment() | given
-        done = forking.run("ringraft", *words, cwd=self.old, environment=environment, timeout_s=HANG_S)
+        done = forking.run("ringraft", *words, cwd=self.old, environment=environment)
         assert done.returncode == 0, done.stderr
         return done
 

@@ -67,7 +67,7 @@ class VoterProcess:
 
     def run(self) -> tuple[int, str, str]:
         """Run the process until it exits, and return (exit code, stdout, stderr). For starts that are refused."""
-        found = forking.run("ringraft.cli.voter", *self._arguments, timeout_s=HANG_S)
+        found = forking.run("ringraft.cli.voter", *self._arguments)
         return found.returncode, found.stdout, found.stderr
 
     def errors(self) -> str:

@@ -52,7 +52,7 @@ class SecuredCluster(Cluster):
         }  # fmt: skip
 
     def cli(self, *words, role="developer", code=0):
-        done = forking.run("ringraft", *map(str, words), environment=self.environment(role), timeout_s=HANG_S)
+        done = forking.run("ringraft", *map(str, words), environment=self.environment(role))
         assert done.returncode == code, (done.stdout, done.stderr)
         return done
 

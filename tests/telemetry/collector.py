@@ -12,10 +12,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from tests.waiting import HANG_S
+
 WHY = "spans need the extra [otel]"
 protocol = pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2", reason=WHY)
-
-WAIT_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Collector:
 
     async def until(self, is_enough: Callable[[list[ReceivedSpan]], Any]) -> list[ReceivedSpan]:
         """Wait until the received spans satisfy ``is_enough``, and return them."""
-        async with asyncio.timeout(WAIT_S), self._changed:
+        async with asyncio.timeout(HANG_S), self._changed:
             await self._changed.wait_for(lambda: is_enough(self.spans))
         return list(self.spans)
 

@@ -17,9 +17,7 @@ import pytest
 from tests.docs.pages import code, commands, listed
 from tests.integration.cluster import clean_environment
 from tests.node.processes import ROOT, free_ports
-from tests.waiting import eventually
-
-END_S = 60.0
+from tests.waiting import HANG_S, eventually
 
 
 class Shell:
@@ -49,7 +47,7 @@ class Shell:
     def type(self, line: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             ["sh", "-c", self.here(line)], cwd=self.directory, env=self.environment,
-            capture_output=True, text=True, timeout=END_S, check=False,
+            capture_output=True, text=True, timeout=HANG_S, check=False,
         )  # fmt: skip
 
     def status(self, line: str) -> int:

@@ -9,6 +9,7 @@ import pytest
 
 from ringraft.client import Client, Queue, SyncQueue, Worker
 from tests.integration.cluster import Cluster, fresh
+from tests.waiting import HANG_S
 from tests.worker import endings
 from tests.worker.kit import HERE
 
@@ -149,7 +150,7 @@ async def test_cancelling_the_client_library_worker_spends_no_attempt(url):
 async def test_client_library_worker_has_a_thread_for_each_slot(url):
     slots = 33  # An event loop's default thread pool has at most 32 threads.
     async with Client([url]) as client:
-        queue, work_type, together = Queue(client), fresh(), threading.Barrier(slots, timeout=60)
+        queue, work_type, together = Queue(client), fresh(), threading.Barrier(slots, timeout=HANG_S)
         worker = Worker(client, node_id=fresh(), slots=slots)
         worker.task(work_type)(lambda work: together.wait())
         added = await queue.add_many(work_type, [{}] * slots, max_attempts=1)

@@ -11,7 +11,7 @@ import pytest
 
 from ringraft.client.dev_cluster import APPROVED, approval_directory
 from tests import forking
-from tests.cli.kit import DEADLINE_S, run, start_process, stop_process
+from tests.cli.kit import run, start_process, stop_process
 from tests.node.processes import free_ports
 from tests.waiting import HANG_S, eventually
 
@@ -95,6 +95,6 @@ def test_killed_demo_leaves_nothing_running(tmp_path: Path) -> None:
     children = psutil.Process(process.pid).children()
     assert len(children) == 4
     process.kill()
-    process.communicate(timeout=DEADLINE_S)
+    process.communicate(timeout=HANG_S)
     gone, alive = psutil.wait_procs(children, timeout=HANG_S)
     assert (len(gone), alive) == (4, [])

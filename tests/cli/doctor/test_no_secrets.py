@@ -47,7 +47,7 @@ def test_no_secret_is_shown_on_a_voter_or_on_a_joined_worker(tmp_path):
                 shown = {}
                 for words in (("doctor",), ("doctor", "--json"), ("debug", "bundle", "--out", str(bundle))):
                     environment = base | {"RINGRAFT_TOKEN": credential}
-                    done = forking.run("ringraft", *words, *flags, environment=environment, timeout_s=120)
+                    done = forking.run("ringraft", *words, *flags, environment=environment)
                     assert done.stdout, done.stderr
                     shown[" ".join(words)] = done.stdout + done.stderr
                 with tarfile.open(bundle) as archive:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from ringraft.cli.support.exits import ExitCode
 from tests.cli.kit import environment, run
+from tests.waiting import HANG_S
 
 
 def test_locks_are_acquired_shown_and_released(single_node: tuple[object, str], tmp_path: Path) -> None:
@@ -49,7 +50,7 @@ def test_a_command_is_stopped_when_its_lock_is_lost(single_node: tuple[object, s
         assert process.stdout.readline() == "begun\n"
         shown = json.loads(run(tmp_path, "lock", "show", "train", "--json", *addr).stdout)
         assert run(tmp_path, "lock", "release", "train", str(shown["token"]), *addr).returncode == 0
-        _, stderr = process.communicate(timeout=30)
+        _, stderr = process.communicate(timeout=HANG_S)
         assert process.returncode == ExitCode.ERROR
         assert "the lock train was lost" in stderr
     finally:

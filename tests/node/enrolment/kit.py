@@ -79,7 +79,7 @@ class JoinCluster(Cluster):
             "PYTHONPATH": str(ROOT), "RINGRAFT_ADDR": self.nodes[self.entry].url, "RINGRAFT_TOKEN": SECRET,
             "RINGRAFT_CA_FILE": str(self.vault.ca_file),
         }  # fmt: skip
-        done = forking.run("ringraft", *map(str, words), environment=environment, timeout_s=120)
+        done = forking.run("ringraft", *map(str, words), environment=environment)
         assert done.returncode == code, (done.stdout, done.stderr)
         return done
 

@@ -20,7 +20,7 @@ from ringraft.state.cluster.decide.enrolment import token_id_of
 from tests.integration.cluster import Cluster, Process, files_containing, refused_start
 from tests.node.enrolment.kit import ECHO, WORKER, JoinCluster, join_id, kept
 from tests.node.processes import ROOT, free_ports
-from tests.waiting import eventually
+from tests.waiting import HANG_S, eventually
 
 
 @pytest.fixture(scope="module")
@@ -145,9 +145,9 @@ def test_a_revoked_worker_stops_with_the_reason_and_does_not_join_again(cluster)
     machine = cluster.machine(cluster.join_token())
     node_id = cluster.joined(machine)
     cluster.revoke(next(name for name, row in cluster.tokens().items() if row["node_id"] == node_id))
-    assert machine.wait(60) == 2
+    assert machine.wait(HANG_S) == 2
     assert f"of the worker {node_id} was revoked" in machine.errors().splitlines()[-1]
-    assert machine.start().wait(60) == 2
+    assert machine.start().wait(HANG_S) == 2
 
 
 @pytest.mark.long
@@ -167,7 +167,7 @@ def test_a_worker_that_the_cluster_has_forgotten_enrols_again_while_its_join_tok
     cluster.runs_on("away-for-a-month")
     cluster.revoke(join_id(token))
     forget("away-for-a-year")
-    assert machine.start().wait(60) == 2
+    assert machine.start().wait(HANG_S) == 2
     assert "no longer knows the worker away-for-a-year" in machine.errors() and "was revoked" in machine.errors()
 
 

@@ -20,7 +20,7 @@ import psutil
 import pytest
 
 from chaos.live import namespaces
-from tests.waiting import eventually
+from tests.waiting import HANG_S, eventually
 
 PATH = f"{os.environ['PATH']}:/usr/sbin"
 PROGRAMS = {
@@ -79,7 +79,7 @@ class Site:
         """What a leader needs in order to use it."""
 
     def run(self, *words: str) -> str:
-        done = subprocess.run(words, capture_output=True, text=True, env=self.environment, timeout=60, check=False)
+        done = subprocess.run(words, capture_output=True, text=True, env=self.environment, timeout=HANG_S, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -162,4 +162,4 @@ def _end(daemons: subprocess.Popen[bytes]) -> None:
     """``unshare`` outlives its child, and that child outlives all other processes of its namespace."""
     for child in psutil.Process(daemons.pid).children():
         child.kill()
-    daemons.wait(60)
+    daemons.wait(HANG_S)
