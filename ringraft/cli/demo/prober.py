@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 PROBES_PER_S = 50
 PROBE_TIMEOUT_S = 10.0
-IN_FLIGHT_MAX = 500
-"""The most unanswered probe writes: ten seconds' worth. A longer outage is measured without sending more."""
+IN_FLIGHT_MAX = 25
+"""The most unanswered probe writes. Their retries measure an outage, which hundreds would prolong on a busy machine."""
 PROBE_TYPE = "probe"
 """The work type of the probe items. No worker runs it, so probes do not compete with the games."""
 SETTLE_S = 1.0
@@ -60,10 +60,6 @@ class Prober:
             self.acknowledged_s.append(time.monotonic())
         except ClientError:
             self.failed += 1
-
-    async def cancel_items(self) -> None:
-        """Cancel the test items that ``run`` added."""
-        await Items(self.client).cancel(group=self.group)
 
     def gap_s(self, from_s: float, to_s: float) -> float | None:
         """The longest gap between acknowledged writes that overlaps ``from_s`` to ``to_s``. None if unmeasured."""

@@ -6,7 +6,7 @@ import asyncio
 import secrets
 import signal
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -242,7 +242,6 @@ async def _play(plan: Plan, directory: RunDirectory) -> Report:
             finally:
                 probes.cancel()
                 await asyncio.gather(probes, return_exceptions=True)
-            await prober.cancel_items()
     finally:
         await cluster.stop()
     gap_s = quiet_gap_s = None
@@ -266,6 +265,8 @@ class _Run:
         self.prober = prober
         self.kill: Kill | None = None
         self.start_s = time.monotonic()
+        self._patient = Items(client, deadline_s=FINISH_BASE_S)
+        """For the calls that must succeed. On a busy machine, a failover can take several elections."""
         self._after_kill: list[dict[str, Any]] = []
         """The last item. It is added after the leader is killed, so even a short run plays games after the failover."""
 
@@ -275,25 +276,22 @@ class _Run:
         echo_err(f"playing {plural(self.plan.games, 'game')} of {BOARD} in {plural(len(work), 'item')}")
         if self.plan.kill and len(work) > 1:
             self._after_kill = [work.pop()]
-        await Items(self.client).add_batch(work)
+        await self._patient.add_batch(work)
         give_up_s = FINISH_BASE_S + FINISH_PER_GAME_S * self.plan.games
         try:
             async with asyncio.timeout(give_up_s):
                 with Screen(self.plan.games) as screen:
                     await self._follow(screen)
-                return await self._all("linearizable")
+                return list(await self._patient.all(group=GROUP, consistency="linearizable"))
         except TimeoutError:
             raise CommandFailed(ExitCode.UNKNOWN, f"the games did not finish within {give_up_s:.0f} s") from None
-
-    async def _all(self, consistency: str) -> list[items.Item]:
-        return list(await Items(self.client).all(group=GROUP, consistency=consistency))
 
     async def _follow(self, screen: Screen) -> None:
         """Poll and display the progress, and kill the leader when half of the games are played."""
         while True:
             try:
                 status = await cluster_status(self.client)
-                found = await self._all("stale")
+                found: list[items.Item] = list(await Items(self.client).all(group=GROUP, consistency="stale"))
             except ClientError:
                 fail_if_exited(self.cluster, self.kill.node_id if self.kill else None)
                 await asyncio.sleep(POLL_S)
@@ -301,13 +299,15 @@ class _Run:
             done = games_done(found)
             self._note_successor(status)
             screen.show(status, found, done, self.kill.node_id if self.kill else None)
-            is_over = bool(found) and all(item["state"] in FINAL for item in found)
-            if is_over and not self._after_kill:
+            # A voter that lags lists only the first items, and they may all have finished.
+            has_all = games_asked(found) + games_asked(self._after_kill) == self.plan.games
+            is_over = has_all and all(item["state"] in FINAL for item in found)
+            if is_over and not self._after_kill and (self.kill is None or self.kill.successor is not None):
                 return
             if self._after_kill and (is_over or 2 * done >= self.plan.games):
                 self._kill_leader(status["leader_id"], done, screen)
             if self._after_kill and self.kill is not None:
-                await Items(self.client, deadline_s=LEADER_S).add_batch(self._after_kill)
+                await self._patient.add_batch(self._after_kill)
                 self._after_kill = []
             await asyncio.sleep(POLL_S)
 
@@ -323,6 +323,10 @@ class _Run:
         kill, leader_id = self.kill, status["leader_id"]
         if kill is not None and kill.successor is None and leader_id not in (None, kill.node_id):
             self.kill = Kill(kill.node_id, kill.pid, kill.at_s, kill.games_done, leader_id)
+
+
+def games_asked(found: Iterable[items.Item]) -> int:
+    return sum(item["config"]["num_games"] for item in found)
 
 
 def games_done(found: list[items.Item]) -> int:
