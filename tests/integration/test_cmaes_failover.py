@@ -12,8 +12,8 @@ import pytest
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
+from ringraft.training.builtin import linear
 from ringraft.training.plan_item import plan_item
-from ringraft.training.planners import cmaes
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import Task
 from tests.training.queue_model import PlanQueue
@@ -30,7 +30,7 @@ def undisturbed(directory: Path) -> dict[str, Any]:
     """Return the result of the same run without a cluster."""
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
-        return FinishedItem("COMPLETED", cmaes.run(Task("x", "cmaes", 1, item["config"], directory, directory)).result)
+        return FinishedItem("COMPLETED", linear.run(Task("x", "cmaes", 1, item["config"], directory, directory)).result)
 
     queue = PlanQueue(play)
     queue.add(plan_item("one", "one", {**REQUEST, "planner": "cmaes"}))
