@@ -39,6 +39,7 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         "--exclude-name=POST /pools/offers",
         "--generation-database=none",
         "--no-color",
+        "--warnings=off",
         *more,
     ]
 
@@ -50,7 +51,9 @@ def run(directory: Path, examples: int, phases: str, *more: str) -> None:
         found = subprocess.run(
             command(url, examples, phases, *more), cwd=directory, capture_output=True, text=True, check=False
         )
-        assert found.returncode == 0, found.stdout[-20_000:]
+        (directory / "schemathesis.log").write_text(found.stdout)
+        findings = found.stdout[max(0, found.stdout.find(" FAILURES ")) :]
+        assert found.returncode == 0, "\n".join(line[:400] for line in findings.splitlines() if line.strip())
         assert cluster.nodes["n1"].terminate() == 0
     finally:
         cluster.close()

@@ -228,6 +228,7 @@ def test_only_the_worker_of_an_attempt_can_write_its_output(jobs):
 
     upload(other, node_id=grant["node_id"]).refused(403, "forbidden")
     assert upload(other, node_id="other").ok() == {"items": [None]}
+    assert upload({}, node_id=grant["node_id"], token=2**50).ok() == {"items": [None]}
     upload({}, node_id=grant["node_id"], data="").refused(422, "invalid_field")
     assert jobs.log(work_id) == "true\n"
 

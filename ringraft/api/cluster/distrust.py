@@ -35,7 +35,9 @@ BODIES: Final = {
     "distrust": Object(
         {
             **COMMON,
-            "since": Field(TIME, "What it completed before this time still counts. Default: nothing does."),
+            "since": Field(
+                TIME, "What it completed before this time still counts. Default: nothing does.", refers=True
+            ),
             "why": Field(String(WHY_CHARS_MAX), "The reason, which is shown with the node."),
         }
     ),

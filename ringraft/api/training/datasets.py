@@ -69,12 +69,7 @@ IMPORT = Object(
     {
         "source": Field(SHA256, "Identifies the import, such as a hash of its list of files.", required=True),
         "offset": Field(AMOUNT, "The number of the import's items before `items`. Default: 0.", refers=True),
-        "items": Field(
-            Array(PLAYED, IMPORT_FILES_MAX),
-            f"Oldest first, with at most {IMPORT_FILES_MAX} files in all.",
-            refers=True,
-            always_valid=Array(PLAYED, 1),
-        ),
+        "items": Field(Array(PLAYED, IMPORT_FILES_MAX), f"Oldest first, with at most {IMPORT_FILES_MAX} files in all."),
         "window": Field(
             Nullable(Object({name: Field(AMOUNT, required=True) for name in ("games", "items", "files")})),
             "The dataset's window size until the next training.",

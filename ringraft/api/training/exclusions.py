@@ -48,6 +48,7 @@ BODY: Final = Object(
         "dry_run": Field(Boolean(), "Only say what would change."),
     }
 )
+FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
 VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")}
 
 
@@ -234,7 +235,7 @@ def routes() -> list[Route]:
                      answers=[Answer(200, "`changed` sums the items that went or came.", shown.ExclusionChanged)],
                      problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "store_unavailable"),
                      path_fields=NAMED,
-                     writes=True, body=BODY, body_example=example, doc=doc)  # fmt: skip
+                     writes=True, body=BODY, body_forms=FORMS, body_example=example, doc=doc)  # fmt: skip
 
     return [
         one("exclude", "Exclude games from a dataset's windows",

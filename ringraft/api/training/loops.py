@@ -273,7 +273,8 @@ def routes() -> list[Route]:
         return Route("POST", f"/loop/{action}", served.change if example else served.control, (Role.SUBMITTER,),
                      summary, "training", problems=problems, writes=True, doc=doc,
                      answers=[Answer(200, "The change was applied.", LoopChanged)],
-                     body=CHANGE if example else Object(NAMED), body_example={"id": name, **example})  # fmt: skip
+                     body=CHANGE if example else Object(NAMED), body_forms=({"minProperties": 2},) if example else (),
+                     body_example={"id": name, **example})  # fmt: skip
 
     return [
         *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading")),

@@ -27,6 +27,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.clock import wall_s
 from ringraft.base.schema import ID, NODE_ID, Array, Boolean, Field, Integer, Object, String
+from ringraft.consensus.base import ProposalError
 from ringraft.data.output import METRICS_BYTES_MAX, SERIES_MAX, Position, Update
 from ringraft.data.output_store import OUTPUT_FILE, OutputStore
 from ringraft.responses.parts import Items
@@ -164,7 +165,11 @@ async def upload(call: Call) -> Items[OutputPosition | None]:
         call.principal.check_node(body["node_id"])
     granted_at = max(body["token"] for body in bodies) // TOKENS_PER_ENTRY
     if not await call.node.replica.wait_index(granted_at, timeout_s=min(PEERS_S, call.left_s())):
-        raise Problem("starting", f"{call.service.node_id} has not applied log entry {granted_at} yet")
+        # Either this voter lags, or the token was never granted. That one must not hold up the others in the upload.
+        try:
+            await call.node.replica.read_barrier(deadline_s=max(0.01, min(PEERS_S, call.left_s())))
+        except ProposalError:
+            raise Problem("starting", f"{call.service.node_id} has not applied log entry {granted_at} yet") from None
     items = [call.node.replica.machine.item(one["work_id"]) or await archived(call, one["work_id"]) for one in bodies]
     accepted = {
         number: (body, item["created_at"])
