@@ -26,11 +26,13 @@ from ringraft.archive import blocks
 from ringraft.base.clock import SystemClock
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
+from ringraft.data.download import Peer
 from ringraft.data.objects import backups, trial, writer
 from ringraft.data.objects.bucket import Bucket, StoreFault
 from ringraft.data.objects.layout import file_key, folder_of, parts_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
+from ringraft.data.transfer import StoreUnavailable
 from ringraft.data.volumes import VolumeFiles
 from ringraft.duties import store_upkeep
 from ringraft.duties.duty import DutyContext
@@ -727,6 +729,29 @@ async def test_a_file_above_the_limit_of_one_put_is_stored_in_parts(leader, monk
     assert one.store.size(sha256) == size
     await one.round()
     assert await one.keys("files") == []
+
+
+async def test_a_file_that_went_through_a_voter_is_not_sent_to_the_store_again(leader, monkeypatch):
+    one, data, puts, put = await leader(), noise(), [], presigned._put
+
+    async def breaking(client, url, file, sending, progress):
+        if sending.sender != "w1":
+            return await put(client, url, file, sending, progress)
+        puts.append(url)
+        sending.lost_bytes = sending.size_bytes
+        raise presigned.TransferError("the connection broke")
+
+    monkeypatch.setattr(presigned, "_put", breaking)
+    transfers = StoreTransfers(
+        one.node.files, one.node.client, nodes=lambda: [Peer(one.node.url, "n1")], copies=3, is_durable=False,
+        credential=lambda *_: {"Authorization": f"Bearer {fake_node.SECRET}"}, cluster=one.client, node_id="w1",
+        ask_every_s=1,
+    )  # fmt: skip
+    sha256 = one.node.files.store.put([data], len(data), "result").sha256
+    with pytest.raises(StoreUnavailable):
+        await transfers.deliver(sha256)
+    await one.put(data)  # As a voter would: this one has no transfers to the store.
+    assert (await transfers.deliver(sha256), len(puts)) == (1, 1)
 
 
 async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkeypatch):

@@ -105,6 +105,7 @@ class StoreTransfers(Transfers):
             # The voter puts the file into the store, and the upload below then finds it there.
             for voter in await self._upload_to_voters(sha256, 1, errors, self._clock.monotonic_s() + PATIENCE_S):
                 await self._have_replicated(voter, sha256)
+                self._unfinished.pop(sha256, None)  # The leader looks for the stored file only at an upload's start.
             self._through_voter.discard(sha256)
         with contextlib.suppress(presigned.NoStore):
             await self.upload(sha256)
