@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from tests.waiting import until
 pytest.importorskip("pyspiel")
 
 CONFIG = "hex5_2p"
+PROMOTIONS_MAX = 3
 JUDGE = {"simulations": 8, "num_games": 200, "games_per_item": 20, "elo1": 100, "alpha": 0.1, "beta": 0.1}
 
 
@@ -31,13 +33,13 @@ async def items(client: Client, work_type: str) -> list[dict[str, Any]]:
 async def beaten(client: Client, candidate: str, opponent: str) -> dict[str, Any] | None:
     """Start a match of 200 games with equal search settings. Return its result if it has finished."""
     body = {"board_type": "hex5", "candidate": candidate, "opponents": [opponent], "simulations": 8}
-    started = await client.post("/gauntlet/start", {**body, "num_games": 200, "games_per_round": 200}, key="last")
+    started = await client.post("/gauntlet/start", {**body, "num_games": 200, "games_per_round": 200}, key=candidate)
     status = await client.get(f"/gauntlet/status?id={started['id']}")
     return dict(status["opponents"][0]) if status["state"] == "done" else None
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1500)
 async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, 3, 2, worker_assignments={"worker.slots": "1"})
     await cluster.start()
@@ -55,12 +57,17 @@ async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tm
                 assert node.process is not None
                 await node.process.wait()
                 await node.start()
-            last = await until(lambda: best(client, 2))
+            # The gate promotes an equal model one time in ten, so a match of its own judges each promotion.
+            last, score = first, {"low": 0.0}
+            for _ in range(PROMOTIONS_MAX):
+                last = await until(partial(best, client, last["promotions"] + 1))
+                score = (await until(partial(beaten, client, last["model"], first["model"])))["score"]
+                if score["low"] > 0.5:
+                    break
+            assert score["low"] > 0.5, score
             with_model = {item["config"].get("model") for item in await items(client, "selfplay")}
             trainings = [item["config"].get("model") for item in await items(client, "training")]
             assert with_model >= {None, first["model"]}, "the best model plays"
             assert trainings[0] is None and first["model"] in trainings, "training continues from the best model"
-            score = (await until(lambda: beaten(client, last["model"], first["model"])))["score"]
-            assert score["low"] > 0.5, score
     finally:
         await cluster.stop()

@@ -214,15 +214,14 @@ def test_a_finished_loop_tells_its_verdict_and_cost_and_a_match_its_score(starte
 
     for name, generations in (("a", 1), ("b", 2)):
         loop = cluster.start_loop("ever", f"name={name}", f"generations={generations}")
-        text = told(hook, loop)["message"]
-        assert "\nGetting stronger? " in text and "\nIt cost $" in text
+        assert "\nIt cost $" in told(hook, loop, "\nGetting stronger? ")["message"]
     cluster.cli("elo", "match", "ever", "a", "b", "--games", "4")
     assert "Match of a (generation 1) against b" in told(hook, "): won ")["message"]
 
 
-def told(hook, words):
+def told(hook, words, in_body=""):
     """The first message with these words."""
-    return eventually(lambda: hook.about(words))[0]
+    return eventually(lambda: [one for one in hook.about(words) if in_body in one["message"]])[0]
 
 
 def worker_flags(**settings):

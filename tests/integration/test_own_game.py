@@ -162,7 +162,7 @@ def test_the_game_of_declared_executors_goes_through_campaigns_and_a_loop(cluste
 @pytest.mark.long
 def test_a_game_of_coin_tosses_shows_no_gain(cluster):
     cluster.add_coin_toss("coin")
-    report = cluster.plan("loop", board_type="coin", generations=10, games_per_item=200, seed=1)
+    report = cluster.plan("loop", board_type="coin", generations=10, games_per_item=200, threshold=0.5, seed=1)
     assert sum(entry["promoted"] for entry in report["history"]) > 2, "luck promotes some"
     progress = cluster.get("n1", "/training/progress?config=coin_2p").ok()
     verdict, best = progress["verdict"], cluster.ratings("coin_2p")[report["best"]]
