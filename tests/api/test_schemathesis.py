@@ -16,6 +16,12 @@ SECRET = "correct-horse-battery-staple-0123456789"
 SEED = 20_260_131
 EXAMPLES_SHORT = 1
 EXAMPLES_LONG = 200
+CONFIG = """
+# No schema can say that `since` must have passed, or that `workers` needs the id of a join token.
+[[operations]]
+include-name = ["POST /admin/distrust", "POST /admin/tokens/revoke"]
+checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
+"""
 
 
 def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
@@ -45,6 +51,7 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
 
 
 def run(directory: Path, examples: int, phases: str, *more: str) -> None:
+    (directory / "schemathesis.toml").write_text(CONFIG)
     cluster = Cluster(directory, voters=1, environment={"RINGRAFT_AUTH__SECRET": SECRET})
     try:
         url = cluster.start().nodes["n1"].url

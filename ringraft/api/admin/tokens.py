@@ -74,7 +74,7 @@ FORMS = tuple(
 REVOKE = Object(
     {
         "token_id": Field(TOKEN_ID, "The id from the token list.", required=True),
-        "workers": Field(Boolean(), "For a join token: also revoke its workers.", refers=True),
+        "workers": Field(Boolean(), "For a join token: also revoke its workers."),
     }
 )
 

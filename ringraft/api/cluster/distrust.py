@@ -35,9 +35,7 @@ BODIES: Final = {
     "distrust": Object(
         {
             **COMMON,
-            "since": Field(
-                TIME, "What it completed before this time still counts. Default: nothing does.", refers=True
-            ),
+            "since": Field(TIME, "What it completed before this time still counts. Default: nothing does."),
             "why": Field(String(WHY_CHARS_MAX), "The reason, which is shown with the node."),
         }
     ),
