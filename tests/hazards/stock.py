@@ -1,6 +1,6 @@
 """Runs unmodified PySyncObj in one thread, with a virtual clock, a seeded random generator and a simulated network.
 
-Use this module only in a separate process, because importing ringraft patches PySyncObj for the whole process.
+Use this module only in a separate process, because importing ``ringraft.consensus`` patches PySyncObj.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated, syncobj
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-assert not [name for name in sys.modules if name.startswith("ringraft")], "ringraft would patch PySyncObj"
+assert "ringraft.consensus" not in sys.modules, "ringraft would patch PySyncObj"
 logging.disable(logging.CRITICAL)
 
 STEP_S = 0.01
