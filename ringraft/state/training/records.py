@@ -284,6 +284,8 @@ class ConfigRecord(Stored):
     """Those that were replaced before version 7, as far as the archive knew them. Their files may be gone."""
     awaits_recall: Annotated[bool, Since(7)] = False
     """True from the upgrade to version 7 until the leader has supplied ``recalled``."""
+    replaced: Annotated[tuple[tuple[int, bytes], ...], Since(8)] = ()
+    """(time, ``model`` until then) of the latest promotions, oldest first. It tells what a running item has read."""
 
 
 @record

@@ -211,7 +211,7 @@ def test_the_oldest_generations_without_a_state_make_room(monkeypatch):
     assert len(tables.generations) == 9 and set(generations.kept(tables, KEY)) <= set(generations.numbers(tables, KEY))
 
 
-@pytest.mark.parametrize("seed", range(by_tier(3, long=60)))
+@pytest.mark.parametrize("seed", by_tier([0, 11, 23], long=range(60)))
 def test_a_loop_keeps_to_one_line_whatever_happens_to_its_items_and_rollbacks(seed):
     rng, queue = random.Random(seed), Queue(Limits(retention_ms=1000))
     run, late, rollbacks = training_run.TrainingRun(rng), [], 0

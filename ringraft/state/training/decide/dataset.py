@@ -83,8 +83,9 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
     if "model" not in config and new.game is not None and best is not None:
         # The worker of a registered game reads the best model when it gets the item.
         granted_ms = grant.started_wall_ms or grant.expires_wall_ms - grant.lease_ms
-        is_newer = (best.promoted_wall_ms or 0) > granted_ms
-        model = (best.former[-1] if best.former else b"") if is_newer else best.model
+        # Of the promotions before version 8, only the last one's time is known.
+        replaced = best.replaced or ((best.promoted_wall_ms or 0, best.former[-1] if best.former else b""),)
+        model = next((one for until_ms, one in replaced if until_ms > granted_ms), best.model)
     generation = (number_of(tables, key_of(new), model) or None) if model else 0
     return Origin(item.spec.work_id, grant.node_id, model, generation, None if new.game is None else new.game[1])
 

@@ -18,6 +18,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training.datasets import DATASETS_SINCE, SEPARATOR, key_of
+from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.records import ConfigRecord, TrainingTables
 from ringraft.state.training.results import RATING_GAMES_SINCE, game_files, with_replaced
@@ -39,6 +40,9 @@ CONFIGS_SINCE = 5
 
 FILES_MAX = 256
 """The most game files recorded per variant."""
+
+REPLACED_MAX = 32
+"""Games that outlast more promotions than this, in an item that names no model, count for the oldest of these."""
 
 FORMER_SINCE = 7
 """The version since which every former best model is recorded."""
@@ -118,6 +122,8 @@ def promote_in(
     if tables.version >= FORMER_SINCE:
         former = (one for one in (*known.former, known.model) if one and one != model)
         record = replace(record, former=tuple(former)[-FORMER_MAX:])
+    if tables.version >= ORIGINS_SINCE:
+        record = replace(record, replaced=(*known.replaced, (at.wall_ms, known.model))[-REPLACED_MAX:])
     records: dict[RecordId, Any] = dict(_with(tables, record))
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
