@@ -105,11 +105,13 @@ class TrainingRun:
 
 
 def _cannot_know_its_model(tables: Tables, item: Item) -> bool:
-    """Self-play that names no model reads the best one at its start. That may be still to come, or the best changed."""
+    """Self-play that names no model reads the best one after its start. That may be to come, or the best changed."""
     new, grant, best = item.spec.new, item.grant, tables.configs.get(KEY)
     if new.work_type != "selfplay" or grant is None or "model" in unpacked_map(new.config):
         return False
-    return grant.started_wall_ms is None or (best is not None and (best.promoted_wall_ms or 0) > grant.started_wall_ms)
+    if grant.started_wall_ms is None or tables.wall_ms == grant.started_wall_ms:
+        return True  # A real worker needs longer than the millisecond of its start, and sees the promotions in it.
+    return best is not None and (best.promoted_wall_ms or 0) > grant.started_wall_ms
 
 
 def takeovers(tables: Tables) -> int:

@@ -12,7 +12,7 @@ from ringraft.duties.file_references import references
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Done, Limits, NewItem
 from ringraft.state.records import CampaignOrder, GenerationRecord, Selection
-from ringraft.state.training import generations
+from ringraft.state.training import datasets, generations
 from ringraft.state.training.decide import generation as rules
 from tests.breadth import by_tier
 from tests.state.newest import newest
@@ -211,7 +211,20 @@ def test_the_oldest_generations_without_a_state_make_room(monkeypatch):
     assert len(tables.generations) == 9 and set(generations.kept(tables, KEY)) <= set(generations.numbers(tables, KEY))
 
 
-@pytest.mark.parametrize("seed", by_tier([0, 11, 23], long=range(60)))
+@pytest.mark.parametrize("later", [(), (2,), (2, 3, 4)])
+def test_games_count_for_the_model_that_was_best_when_their_item_started(later):
+    queue = with_game()
+    train(queue, 1)
+    queue.done(ops.Add(NewItem("selfplay", pack({}), class_key=KEY)))
+    [item] = queue.claim("player")
+    queue.done(ops.Start(item["work_id"], item["lease"]["token"]))
+    train(queue, *later)
+    finish(queue, item, {"games": 1, "sha256": "ab" * 32})
+    tables = queue.machine.tables
+    assert [one.origin.generation for _, one in datasets.listed(tables, tables.datasets[KEY], 0, 1)] == [1]
+
+
+@pytest.mark.parametrize("seed", range(by_tier(3, long=60)))
 def test_a_loop_keeps_to_one_line_whatever_happens_to_its_items_and_rollbacks(seed):
     rng, queue = random.Random(seed), Queue(Limits(retention_ms=1000))
     run, late, rollbacks = training_run.TrainingRun(rng), [], 0
