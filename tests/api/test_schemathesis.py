@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import Cluster
+from tests.loopback_only import loopback_only
 
 SECRET = "correct-horse-battery-staple-0123456789"
 SEED = 20_260_131
@@ -21,6 +22,11 @@ CONFIG = """
 [[operations]]
 include-name = ["POST /admin/distrust", "POST /admin/tokens/revoke"]
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
+
+# A long poll would outlast the generator's patience.
+[[operations]]
+include-name = "GET /work/item/{id}/output"
+parameters = { "query.wait_s" = 0.01 }
 """
 
 
@@ -39,7 +45,7 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         f"--seed={SEED}",
         # This route would stop the node under test.
         "--exclude-path=/admin/shutdown",
-        # The node would connect to the host in a generated slurm.ssh or notification URL.
+        # The node would run ssh or Apprise on a generated slurm.ssh or notification URL, and wait for it.
         "--exclude-name=POST /notify/add",
         "--exclude-name=POST /pools",
         "--exclude-name=POST /pools/offers",
@@ -52,18 +58,20 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
 
 def run(directory: Path, examples: int, phases: str, *more: str) -> None:
     (directory / "schemathesis.toml").write_text(CONFIG)
-    cluster = Cluster(directory, voters=1, environment={"RINGRAFT_AUTH__SECRET": SECRET})
-    try:
-        url = cluster.start().nodes["n1"].url
-        found = subprocess.run(
-            command(url, examples, phases, *more), cwd=directory, capture_output=True, text=True, check=False
-        )
-        (directory / "schemathesis.log").write_text(found.stdout)
-        findings = found.stdout[max(0, found.stdout.find(" FAILURES ")) :]
-        assert found.returncode == 0, "\n".join(line[:400] for line in findings.splitlines() if line.strip())
-        assert cluster.nodes["n1"].terminate() == 0
-    finally:
-        cluster.close()
+    with loopback_only() as unsafe:
+        more += tuple(f"--exclude-name=POST {path}" for path in unsafe)
+        cluster = Cluster(directory, voters=1, environment={"RINGRAFT_AUTH__SECRET": SECRET})
+        try:
+            url = cluster.start().nodes["n1"].url
+            found = subprocess.run(
+                command(url, examples, phases, *more), cwd=directory, capture_output=True, text=True, check=False
+            )
+            (directory / "schemathesis.log").write_text(found.stdout)
+            findings = found.stdout[max(0, found.stdout.find(" FAILURES ")) :]
+            assert found.returncode == 0, "\n".join(line[:400] for line in findings.splitlines() if line.strip())
+            assert cluster.nodes["n1"].terminate() == 0
+        finally:
+            cluster.close()
 
 
 @pytest.mark.timeout(1200)

@@ -16,6 +16,7 @@ from chaos.fuzz.target import FuzzFailure, Target, run_target
 from ringraft.api.server.route import JSON_TYPE
 from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
+from tests.loopback_only import loopback_only
 from tests.waiting import HANG_S
 
 SEED = 20_261
@@ -56,13 +57,19 @@ def test_crash_is_reported_with_its_input() -> None:
     assert found.value.data == bytes(7)
 
 
-def test_real_node_handles_mutated_bodies_without_an_internal_error(tmp_path: Path) -> None:
+@pytest.fixture
+def unsafe() -> Iterator[tuple[str, ...]]:
+    with loopback_only() as paths:
+        yield paths
+
+
+def test_real_node_handles_mutated_bodies_without_an_internal_error(tmp_path: Path, unsafe: tuple[str, ...]) -> None:
     cluster, rng = Cluster(tmp_path, voters=1), random.Random(SEED)
     bodies = network.RequestBodyTarget()
     mutators = {
         route.path.replace("{id}", "x1").replace("{type}", "sync"): (route.method, JsonMutator([sample], rng))
         for route, sample in zip(bodies.routes, bodies.samples(), strict=True)
-        if route.path not in STOPS_THE_NODE
+        if route.path not in STOPS_THE_NODE + unsafe
     }
     try:
         cluster.start()
