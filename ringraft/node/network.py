@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import urlsplit
 
 import aiohttp
 
@@ -67,8 +68,9 @@ class Network:
         member = self.membership.members().get(node_id)
         relay = member.relay if member is not None and node_id != self.node_id else ""
         first_hop = relay or node_id
-        url = self.peer_url(first_hop)
-        return NodeRoute(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "") if url is not None else None
+        if (url := self.peer_url(first_hop)) is None or not _is_url(url):
+            return None
+        return NodeRoute(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "")
 
     def learned_addresses(self) -> Sequence[str]:
         """On a worker: the ``host:port`` of the voters in the Raft log, as a voter last named them."""
@@ -90,3 +92,12 @@ class Network:
         addresses += [member.addresses[0] for member in members if "voter" in member.roles and member.addresses]
         known = [self.leader().url, *map(self.channel.url, addresses)]
         return [url for url in dict.fromkeys(known) if url is not None and url != self.url]
+
+
+def _is_url(text: str) -> bool:
+    """An operator or a worker may have given a node an address such as ``[0]:1``."""
+    try:
+        urlsplit(text)
+    except ValueError:
+        return False
+    return True

@@ -96,8 +96,9 @@ def problem_of(raw: bytes) -> tuple[int, dict[str, object]]:
 )
 def test_malformed_http_is_refused_with_a_problem_document(node: Process, sent: bytes) -> None:
     with closing(dial(node, sent)) as connection:
-        status, problem = problem_of(read_to_end(connection))
+        status, problem = problem_of(answer := read_to_end(connection))
     assert (status, problem["code"], problem["outcome"]) == (400, "bad_json", "not_applied")
+    assert all(b"\r\nX-Ringraft-%s: " % name in answer for name in (b"Node", b"Term", b"Index", b"Request-Id"))
     assert str(problem["detail"]).isprintable()
 
 

@@ -26,7 +26,7 @@ def test_files_keep_their_names_and_outlive_the_nodes_that_took_them(tmp_path):
 
     def train(net, worker):
         cluster.worker(worker, "--set", f"worker.executors={EXECUTORS}", join="n2")
-        item = queue.wait(queue.add("t-train", {"net": net}, group="g").work_id, wait_s=60)
+        item = queue.wait(queue.add("t-train", {"net": net}, group="g").work_id, wait_s=HANG_S)
         assert item.is_completed, item.error
         cluster.nodes[worker].kill()
         return item
@@ -56,3 +56,15 @@ def test_files_keep_their_names_and_outlive_the_nodes_that_took_them(tmp_path):
 def test_a_worker_that_allows_code_needs_a_secret(tmp_path):
     flags = ("--data-dir", str(tmp_path), "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1")
     assert "worker.allow_code" in refused_start("ringraft.cli.worker", *flags, "--set", "worker.allow_code=true")
+
+
+def test_a_member_with_a_malformed_address_does_not_break_the_search_for_a_file(tmp_path):
+    cluster = Cluster(tmp_path, "--set", f"auth.secret_file={tmp_path / 'secret'}", voters=1)
+    (tmp_path / "secret").touch(0o600)
+    (tmp_path / "secret").write_text("s" * 32)
+    cluster.headers = {"Authorization": f"Bearer {'s' * 32}"}
+    try:
+        assert cluster.start().post("n1", "/raft/members/n2", {"address": "[0]:1"}).status == 202
+        cluster.get("n1", f"/data/file/{'ab' * 32}?anywhere=true").refused(404, "not_found")
+    finally:
+        cluster.close()

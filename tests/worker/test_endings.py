@@ -99,7 +99,7 @@ def url(tmp_path_factory):
 async def check(queue, work_type, table):
     added = {name: await queue.add(work_type, {"ending": name}, max_attempts=ATTEMPTS) for name in table}
     for name, (state, spent, expected) in table.items():
-        item = await queue.wait(added[name].work_id, wait_s=100)
+        item = await queue.wait(added[name].work_id, wait_s=HANG_S)
         assert (name, item.state, item.attempt) == (name, state, spent), item.error
         assert item.result == expected if state == "COMPLETED" else re.search(expected, item.error), (name, item)
 
@@ -156,7 +156,7 @@ async def test_client_library_worker_has_a_thread_for_each_slot(url):
         added = await queue.add_many(work_type, [{}] * slots, max_attempts=1)
         running = asyncio.create_task(worker.run())
         try:
-            assert {(await queue.wait(one.work_id, wait_s=100)).result for one in added} == set(range(slots))
+            assert {(await queue.wait(one.work_id, wait_s=HANG_S)).result for one in added} == set(range(slots))
         finally:
             running.cancel()
             await asyncio.wait({running})

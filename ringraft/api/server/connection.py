@@ -95,13 +95,7 @@ class ConnectionLimiter:
     def problem(self, problem: Problem) -> tuple[bytes, dict[str, str]]:
         """The body and headers of an error that occurs before routing."""
         request_id = secrets.token_hex(8)
-        headers = {
-            "Content-Type": PROBLEM_TYPE,
-            "X-Ringraft-Node": self._service.node_id,
-            "X-Ringraft-Request-Id": request_id,
-            "X-Content-Type-Options": "nosniff",
-            "Server": "ringraft",
-        }
+        headers = {"Content-Type": PROBLEM_TYPE, **self._service.answer_headers(request_id)}
         if problem.kind.status == 429:
             headers["Retry-After"] = str(RETRY_AFTER_S)
         return strictjson.dump(document(problem, instance=request_id, where=self._service.leader_hint())), headers

@@ -409,26 +409,11 @@ async def add_headers(request: web.Request, response: web.StreamResponse) -> Non
     call.span.end(attributes, has_failed=response.status >= 500)
     headers = response.headers
     service = call.service
-    headers["X-Ringraft-Node"] = service.node_id
-    headers["X-Ringraft-Request-Id"] = call.request_id
-    headers["X-Content-Type-Options"] = "nosniff"
-    headers["Server"] = "ringraft"
-    if service.has_log:
-        status = service.status()
-        if status.acting_leader_id is not None:
-            headers["X-Ringraft-Leader"] = status.acting_leader_id
-        headers["X-Ringraft-Term"] = str(status.epoch.number)
-        headers["X-Ringraft-Index"] = str(service.node.replica.machine.index)
-        if call.is_stale:
-            contact_s = status.leader_contact_s
-            lag_s = time.monotonic() - service.started_s if contact_s is None else contact_s
-            headers["X-Ringraft-Lag"] = f"{lag_s:.3f}"
-    else:
-        leader = service.node.leader()
-        if leader.node_id is not None:
-            headers["X-Ringraft-Leader"] = leader.node_id
-        headers["X-Ringraft-Term"] = str(leader.term)
-        headers["X-Ringraft-Index"] = "0"
+    headers.update(service.answer_headers(call.request_id))
+    if call.is_stale and service.has_log:
+        contact_s = service.status().leader_contact_s
+        lag_s = time.monotonic() - service.started_s if contact_s is None else contact_s
+        headers["X-Ringraft-Lag"] = f"{lag_s:.3f}"
     if "X-Ringraft-Term" in call.headers:
         # A leader belongs to a term. With another node's term, only that node can name the leader.
         headers.pop("X-Ringraft-Leader", None)

@@ -244,11 +244,11 @@ def _with_nested_refs(schema: Doc, forms: dict[str, str]) -> Doc:
 
 def problem_codes(route: Route) -> set[str]:
     """Every error code that this route can return."""
-    codes = {"invalid_field", "unknown_field", "internal", *route.problems}
+    codes = {"bad_json", "invalid_field", "unknown_field", "internal", *route.problems}  # bad_json: also bad HTTP
     if not route.is_open:
         codes |= {"unauthenticated", "forbidden"}
     if route.body is not None:
-        codes |= {"bad_json", "too_large", "unsupported_media_type", "token_required"}
+        codes |= {"too_large", "unsupported_media_type", "token_required"}
     if route.is_cluster:
         codes |= {"no_leader", "no_quorum", "starting", "shutting_down"}
     if route.writes:

@@ -182,6 +182,26 @@ class Service:
             return LeaderHint(None, leader.term)
         return LeaderHint({"id": leader.node_id, "url": leader.url or ""}, leader.term)
 
+    def answer_headers(self, request_id: str) -> dict[str, str]:
+        """The headers that every response has."""
+        if self.has_log:
+            status = self.status()
+            leader_id, term, index = status.acting_leader_id, status.epoch.number, self.node.replica.machine.index
+        else:
+            leader = self.node.leader()
+            leader_id, term, index = leader.node_id, leader.term, 0
+        headers = {
+            "X-Ringraft-Node": self.node_id,
+            "X-Ringraft-Request-Id": request_id,
+            "X-Content-Type-Options": "nosniff",
+            "Server": "ringraft",
+            "X-Ringraft-Term": str(term),
+            "X-Ringraft-Index": str(index),
+        }
+        if leader_id is not None:
+            headers["X-Ringraft-Leader"] = leader_id
+        return headers
+
     def node_url(self, node_id: str) -> str | None:
         """The URL of a node's API; None if unknown."""
         url: str | None = self.node.peer_url(node_id)
