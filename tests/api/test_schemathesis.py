@@ -23,6 +23,11 @@ CONFIG = """
 include-name = ["POST /admin/distrust", "POST /admin/tokens/revoke"]
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 
+# The longest name of a metric does not fit the 8,190 bytes of a request line.
+[[operations]]
+include-name = "GET /work/item/{id}/metrics"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "404"]
+
 # A long poll would outlast the generator's patience.
 [[operations]]
 include-name = "GET /work/item/{id}/output"
