@@ -249,7 +249,7 @@ class Pools(Duty):
             if changes or site.poll.error is not None:
                 changes += [site.poll.failing_since_ms] if site.poll.error else []
                 changes += [term.pools[one.name].since_ms for one in pools]
-                every_ms = pacing.list_ms(site.pace, now_ms - max(changes))
+                every_ms = pacing.list_ms(site.pace, site.poll, max(changes))
             if site.poll.is_due(now_ms, every_ms):
                 self._call(site.poll, self._list(site, pools[0]))
         return self._survey(term)

@@ -48,8 +48,12 @@ class Poll:
         self.failures = 0 if error is None else self.failures + 1
 
 
-def list_ms(pace: Pace, quiet_ms: int) -> float:
-    """The time between two lists of a site whose machines have not changed for ``quiet_ms``."""
+def list_ms(pace: Pace, poll: Poll, changed_ms: int) -> float:
+    """The time from the last list to the next, at a site whose machines last changed at ``changed_ms``.
+
+    The quiet time counts up to the last list. Counted up to now, it could push the next list away as fast as it came.
+    """
+    quiet_ms = (poll.ended_ms or 0) - changed_ms
     return 1000 * min(pace.list_s_max, pace.list_s_min * max(1, quiet_ms / QUIET_MS))
 
 

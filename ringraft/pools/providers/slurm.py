@@ -94,7 +94,11 @@ trap 'cd /; chmod -R u+w "$data"; rm -rf "$data"' EXIT
 {command} --data-dir "$data/worker"
 ) &
 worker=$!
-trap 'kill -TERM $worker; (sleep {stop_timeout_s}; kill -KILL $worker) &' TERM
+kill_later() {{
+    for _ in $(seq {stop_timeout_s}); do sleep 1; kill -0 $worker 2>/dev/null || return; done
+    kill -KILL $worker
+}}
+trap 'kill -TERM $worker; kill_later &' TERM
 while wait $worker; code=$?; kill -0 $worker 2>/dev/null; do :; done
 exit $code
 """
