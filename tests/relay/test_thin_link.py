@@ -41,7 +41,8 @@ class ThinCluster(NatCluster):
 @pytest.mark.parametrize(
     ("kbit_per_s", "file_bytes", "has_store"),
     [
-        (2000, 1_000_000, False),
+        # A break loses the pieces under way, up to 5 s of the link. So a transfer must take at least 30 s.
+        (2000, 2_000_000, False),
         pytest.param(500, 1_000_000, False, marks=pytest.mark.long),
         pytest.param(500, 1_000_000, True, marks=[pytest.mark.long, NEEDS_STORE]),
     ],
@@ -64,7 +65,8 @@ async def test_inputs_and_results_arrive_under_one_lease_and_little_is_sent_twic
         assert [one["outcome"] for one in item["history"]] == ["completed"]
         times = {device: cluster.sent_bytes(device) / size_bytes for device in (UP, DOWN)}
         # Headers, acknowledgements, heartbeats and renewals count too. A store keeps nothing of a broken upload.
-        assert times[DOWN] < 1.35 and times[UP] < (1.9 if has_store else 1.35)
+        # A transfer that began again after the break would send 1.6 times its bytes.
+        assert times[DOWN] < 1.35 and times[UP] < (1.9 if has_store else 1.35), times
 
 
 async def test_a_loop_completes(tmp_path):
