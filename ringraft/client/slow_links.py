@@ -176,7 +176,7 @@ class Pace:
 
 
 class Investment:
-    """The time that an upload to one peer has taken. Another peer would need the file from its start."""
+    """The time that a transfer has taken, which bounds the wait for its peer after a break."""
 
     def __init__(self) -> None:
         self._begun_s = self._moved_s = time.monotonic()

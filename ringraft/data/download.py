@@ -15,7 +15,7 @@ from typing import Final
 import aiohttp
 
 from ringraft.base.filenames import FileName
-from ringraft.client.slow_links import PIECE_BYTES_MAX
+from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment
 from ringraft.data.files import Files
 
 PIECE_BYTES: Final = PIECE_BYTES_MAX
@@ -30,6 +30,8 @@ LATE_S: Final = 3.0
 If pieces take longer, as on a slow link, it is ``LATE_PIECES`` times what the last one took.
 """
 LATE_PIECES: Final = 3
+RETRY_S: Final = 1.0
+"""The pause before a peer that did not answer is asked again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +88,23 @@ class Download:
         self._buffered: dict[int, bytes] = {}
         """Pieces that wait for an earlier piece."""
         self._progress = asyncio.Condition()
+        self._investment = Investment()
+        self._refusing: set[Peer] = set()
         self.sources: set[Peer] = set()
         self.faults: dict[Peer, str] = {}
 
     async def run(self, peers: Sequence[Peer]) -> bool:
         """Download, preferring the first peers. Returns whether the file is complete. Raises StoreError."""
+        while not await self._run_once(peers):
+            # Giving up loses the pieces that wait for an earlier one, so a broken link gets time to come back.
+            peers = [peer for peer in peers if peer in self.sources - self._refusing]
+            if not (peers and self._buffered and self._investment.is_worth_resuming()):
+                return False
+            await asyncio.sleep(RETRY_S)
+        return True
+
+    async def _run_once(self, peers: Sequence[Peer]) -> bool:
+        """Download until the file is complete or every peer has failed."""
         left = iter(peers)
         downloads = [asyncio.create_task(self._download_from(left)) for _ in peers[:SOURCES_MAX]]
         all_done = asyncio.gather(*downloads)
@@ -123,9 +137,12 @@ class Download:
                     piece = await self._fetch_piece(peer, start, self._lengths[start])
                 except FAULTS as fault:
                     self.faults[peer] = str(fault) or type(fault).__name__
+                    if isinstance(fault, Refused):
+                        self._refusing.add(peer)
                     await self._failed(start)
                     break
                 self.sources.add(peer)
+                self._investment.moved()
                 self._late_s = max(LATE_S, LATE_PIECES * (time.monotonic() - begun_s))
                 await self._take(start, piece)
             else:

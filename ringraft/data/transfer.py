@@ -25,7 +25,7 @@ from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.slow_links import PIECE_BYTES_MIN, Investment, Pace, StallTimeout
 from ringraft.data import download
-from ringraft.data.download import FAULTS, Download, Peer, Refused
+from ringraft.data.download import FAULTS, RETRY_S, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, StoreError
 from ringraft.data.traffic import Traffic
@@ -43,8 +43,6 @@ DISTRUST_S: Final = 3600.0
 """Time for which a peer that sent corrupt data is tried last."""
 PATIENCE_S: Final = 30.0
 """Time for which uploads to live but unresponsive nodes are retried before fewer copies are accepted."""
-RETRY_S: Final = 1.0
-"""The pause between two upload attempts."""
 RESUMES_MAX: Final = 8
 """Maximum times that a download resumes after a concurrent upload of the same file has moved the offset."""
 SEARCH_S: Final = 5.0

@@ -41,7 +41,7 @@ class ThinCluster(NatCluster):
 @pytest.mark.parametrize(
     ("kbit_per_s", "file_bytes", "has_store"),
     [
-        # A break loses the pieces under way, up to 5 s of the link. So a transfer must take at least 30 s.
+        # A break loses the pieces under way whatever the size, so the transfer must be long against one piece.
         (2000, 2_000_000, False),
         pytest.param(500, 1_000_000, False, marks=pytest.mark.long),
         pytest.param(500, 1_000_000, True, marks=[pytest.mark.long, NEEDS_STORE]),
