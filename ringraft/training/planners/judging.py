@@ -196,7 +196,8 @@ class Judge:
 def _opponents(best: str, earlier: Earlier, agents: Sequence[str], count: int, turn: int) -> list[str]:
     """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the ``agents``.
 
-    The first agent is the anchor. The others together get as many turns as it does.
+    The first agent is the anchor. The others together get as many turns as it does. If there is room for only one
+    opponent, the previous best model gets half of the turns.
     """
     weights: dict[str, float] = {
         model: 2 if earlier[-1][0] - number < NEAR else 1 for number, model in reversed(earlier)
@@ -208,4 +209,6 @@ def _opponents(best: str, earlier: Earlier, agents: Sequence[str], count: int, t
         return [previous] * count
     bounds = list(accumulate(weights[each] for each in others))
     offset = turn * GOLDEN_RATIO % 1
+    if count == 1 and offset >= 0.5 and previous not in agents:
+        return [others[bisect(bounds, (2 * offset - 1) * bounds[-1])]]
     return [previous, *(others[bisect(bounds, (at + offset) / (count - 1) * bounds[-1])] for at in range(count - 1))]

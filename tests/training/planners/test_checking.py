@@ -128,10 +128,12 @@ def test_a_tournament_replays_the_matches_of_a_worker_that_is_set_aside():
     assert sum(item["work_type"] == "tournament" for item in queue.items.values()) == 8
 
 
-def test_all_agents_of_a_registered_game_get_rating_games():
+@pytest.mark.parametrize(("rating_share", "decisions"), [(0.2, 8), (0.02, 40)], ids=["several opponents", "one"])
+def test_all_agents_of_a_registered_game_get_rating_games(rating_share, decisions):
     opponents = set()
-    for number in range(8):
+    for number in range(decisions):
         config = ENDLESS_GATE | {"board_type": "mine", "source": "bundle", "num_players": 2, "played": 200}
+        config |= {"rating_share": rating_share}
         config |= {"baselines": ["random", "engine", "other"], "candidate": f"{number:064x}"}
         items = run(config, Workers("w1", w1=0.7)).items
         opponents |= {item["config"]["opponent"] for name, item in items.items() if ".rating." in name}
