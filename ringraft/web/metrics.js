@@ -10,6 +10,8 @@ const PLOTS_MAX = 12;
 const SMOOTHING_MAX = 0.99;
 /** The y axis leaves out a diverged curve's values that are this many times its first and its median value. */
 const BLOW_UP = 3;
+/** A linear y axis ignores a curve that reaches this many times as far from zero as the median curve. */
+const OUTLIER = 100;
 const NOT_FINITE = ["NaN", "Infinity", "-Infinity"];
 
 const isValue = (value) => Number.isFinite(value) || NOT_FINITE.includes(value);
@@ -50,12 +52,25 @@ function smoothed(values, weight) {
   });
 }
 
+const lowMedian = (values) => [...values].sort((a, b) => a - b)[Math.floor((values.length - 1) / 2)];
+
 /** The values that the y axis should show. A run's last steps before it diverges would flatten all the rest. */
 function valuesInView({ values, diverged }) {
   const finite = values.filter((value) => value !== null);
   if (!diverged) return finite;
-  const median = finite.map(Math.abs).sort((a, b) => a - b)[Math.floor((finite.length - 1) / 2)];
+  const median = lowMedian(finite.map(Math.abs));
   return finite.filter((value) => Math.abs(value) <= BLOW_UP * Math.max(Math.abs(finite[0]), median));
+}
+
+/** The [low, high] of a y axis that leaves out what has blown up; undefined if all values can be shown. */
+export function fitOf(curves, isLog) {
+  const views = curves.map(valuesInView);
+  const reaches = views.map((view) => view.reduce((reach, value) => Math.max(reach, Math.abs(value)), 0));
+  const typical = lowMedian(reaches.filter(Boolean)) ?? 0;
+  const limit = Math.max(...reaches.filter((reach) => isLog || reach <= OUTLIER * typical));
+  const inView = views.flat().filter((value) => (isLog ? value > 0 : Math.abs(value) <= limit));
+  const isClipped = inView.length > 0 && curves.some(({ diverged }, at) => diverged || reaches[at] > limit);
+  return isClipped ? [Math.min, Math.max].map((pick) => inView.reduce((a, b) => pick(a, b))) : undefined;
 }
 
 /** A chart of curves from curveOf(), each with a label and a look. `params` has the scale and the smoothing. */
@@ -71,9 +86,11 @@ export function curvesChart(name, curves, params, size) {
       label: describeDivergence(diverged),
       color: curves.length > 1 ? color : "red",
     }));
-  const inView = curves.flatMap(valuesInView).filter((value) => !isLog || value > 0);
-  const isClipped = curves.some(({ diverged }) => diverged) && inView.length > 0;
-  const fit = isClipped ? [Math.min, Math.max].map((pick) => inView.reduce((a, b) => pick(a, b))) : undefined;
+  const fit = fitOf(curves, isLog);
+  for (const line of fit && curves.length > 1 ? lines : []) {
+    const isShown = line.values.some((value) => value !== null && value >= fit[0] && value <= fit[1]);
+    if (!isShown) line.label += " (beyond the y axis)";
+  }
   const xLabel = [...new Set(curves.map(({ xName }) => words(xName ?? "point")))].join(" or ");
   return chart({ label: `Plot of ${name}`, xLabel, ...overlay(lines), marks, isLog, fit, size });
 }

@@ -483,6 +483,14 @@ async def test_a_worker_that_is_out_of_service_shows_why_and_can_be_put_back(pag
         assert not node.replica.machine.tables.worker_faults
 
 
+async def test_a_curve_that_blows_up_does_not_flatten_the_others(page, cluster):
+    await page.open(cluster.nodes["n1"].url + "/livez")
+    script = "import('/web/metrics.js').then(module => module.fitOf({}.map(values => ({{values}})), {}))"
+    assert await page.evaluate(script.format([[2, 1], [3, 0.5], [2, 1e9, 1e30]], "false")) == [0.5, 3]
+    assert await page.evaluate(script.format([[2, 1], [3, 0.5], [2, 1e9, 1e30]], "true")) is None
+    assert await page.evaluate(script.format([[2, 1], [0, 0], [2, 150]], "false")) is None
+
+
 async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     progress = cluster.get("n1", "/training/progress?config=hex5_2p").ok()
     gain = progress["verdict"]["gain"]
