@@ -17,6 +17,7 @@ from ringraft.state.pools.machines import is_given_back
 from ringraft.state.queue.scheduling.suspension import explanation
 from ringraft.state.records import WorkerFaultRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.speeds import keeps_being_late
 
 UNHEALTHY_S: Final = 60.0
 """A worker gets this long to become healthy again, for example by making room in its cache."""
@@ -116,6 +117,14 @@ def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Itera
         notice = Notice("out_of_service", f"Worker {node_id} is out of service", (f"out_of_service:{name}",))
         page, since_ms = page_of("machines", node=node_id), min(one.since_wall_ms for one in records)
         yield Problem("worker_out_of_service", node_id, severity, cause, fix, page, since_ms, notice)
+
+
+def late_workers(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
+    """They slow nothing down, but they may be paid for."""
+    if names := [one.member.node_id for one in machines if one.is_up and keeps_being_late(tables, one.member.node_id)]:
+        cause = f"too slow to finish games before faster workers take them over: {listed(names)}"
+        fix = "stop them, or raise the loop's num_games so that every slot has work"
+        yield Problem("workers_late", "", INFO, cause, fix, page_of("machines", node=names[0]))
 
 
 def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:

@@ -8,6 +8,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from ringraft.membership.base import Member, MemberState
+from ringraft.membership.machines import Machine
+from ringraft.problems.nodes import late_workers
 from ringraft.replica.long_poll import WaitingClaims
 from ringraft.state import commands as ops
 from ringraft.state.model import Applied, Done, Event, Limits
@@ -103,6 +106,7 @@ def test_times_of_cheaper_games_do_not_make_a_slow_machine_look_fast():
 def test_a_late_machine_gets_ever_rarer_trials_until_it_completes_games():
     queue = Loops(fast=1)
     trials = ((0, 0, True), (15, 1, True), (5, 1.4, True), (70, 1, True), (10, 0, False))
+    machines = [Machine(Member(name, MemberState.ALIVE, 1, (), (), 0.1, {}), None, 0) for name in ("fast", "New")]
     shown = []
     for pause, ran, is_taken in trials:
         queue.do(ops.Tick(), pause * ITEM_MS)
@@ -110,9 +114,9 @@ def test_a_late_machine_gets_ever_rarer_trials_until_it_completes_games():
         [held], taken = queue.start("new"), queue.start("fast", step_ms=round(ran * ITEM_MS))
         assert bool(taken) == is_taken
         assert queue.finish(taken[0] if taken else held, ITEM_MS) == "done"
-        shown.append(speeds.keeps_being_late(queue.machine.tables, "New"))
+        shown.append([one.cause.partition(": ")[2] for one in late_workers(queue.machine.tables, machines)])
     assert not queue.machine.tables.paces["new"].late
-    assert shown == [False, False, True, True, False]
+    assert shown == [[], [], ["New"], ["New"], []]
 
 
 def test_a_machine_that_has_become_slow_is_waited_for_once():
