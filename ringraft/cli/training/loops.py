@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 EXAMPLE_ID = "loop-3f9c2a71b0d4"
-SAME = "same as the best"
-ABANDONED = "abandoned"
+PROMOTED = {"promoted": True, "rejected": False}
+"""The outcomes that the table shows as yes and no."""
 ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
@@ -64,10 +65,16 @@ def _advance(report: Report) -> tuple[int, int | None, str]:
     return _finished(report), report.get("generations"), text
 
 
-def _outcome(entry: Report) -> str:
+def _outcome(entry: Report, history: Sequence[Report]) -> str:
     if entry.get("is_abandoned"):
-        return ABANDONED
-    return "promoted" if entry["promoted"] else SAME if entry["model"] == entry.get("against") else "rejected"
+        return "abandoned"
+    if entry["promoted"]:
+        return "promoted"
+    if entry["model"] == (against := entry.get("against")):
+        return "same as the best"
+    # Gates can overlap. If a newer model passes first, this one must beat that, or is dropped where there is no gate.
+    newer = [one["model"] for one in history if one["promoted"] and _number(one) > _number(entry)]
+    return "overtaken" if against in newer or (newer and not against and entry.get("errors") == 0) else "rejected"
 
 
 async def _details(client: Client, report: Report) -> Report:
@@ -92,9 +99,11 @@ def _shown(report: Report) -> Report:
     hidden = ("changes", "first_generation", "generation", "verdict", "dollars", "unpriced_share", "is_held_back")
     shown = {key: value for key, value in report.items() if key not in hidden}
     own = ("requirements", "stage_requirements", *report.get("changes", ()))
-    final, verdict = report.get("final"), report.get("verdict")
+    final, verdict, history = report.get("final"), report.get("verdict"), report.get("history", ())
+    since = f", starting with generation {first}" if (first := report.get("first_generation", 1)) > 1 else ""
     return shown | {
-        "generations": f"{_generations(report, ' of ')} finished",
+        "generations": f"{_generations(report, ' of ')} finished{since}",
+        "history": [one | {"outcome": _outcome(one, history)} for one in history],
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "settings": {
             key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
@@ -114,7 +123,8 @@ def _summary(report: Report) -> list[str]:
     history, best, lines = report.get("history", ()), report.get("best"), []
     if (count := _finished(report)) > 0 and history:
         among = "" if len(history) >= count else f". Of the last {len(history)}"
-        outcomes = ", ".join(f"{times} {outcome}" for outcome, times in Counter(map(_outcome, history)).items())
+        counts = Counter(_outcome(one, history) for one in history)
+        outcomes = ", ".join(f"{times} {outcome}" for outcome, times in counts.items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if final := report.get("final"):
         lines.append(f"In the final match against the first model, the best {record_text(final)}.")
@@ -164,9 +174,9 @@ KIND = plans.Kind(
     _advance,
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     (Rows("history", {"GENERATION#": _number, "GAMES#": "games", "MODEL": lambda row: row["model"][:HASH_CHARS],
-                      "GATE SCORE#": "score", "GATE ELO#": plans.interval_cell("elo"),
-                      "!PROMOTED": lambda row: _outcome(row) if _outcome(row) in (SAME, ABANDONED) else
-                                   bool(row["promoted"]),
+                      "GATE SCORE#": lambda row: None if row["score"] is None else f"{row['score']:g}",
+                      "GATE ELO#": plans.interval_cell("elo"),
+                      "!PROMOTED": lambda row: PROMOTED.get(row["outcome"], row["outcome"]),
                       "+SHA-256": "model"}),),
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
 )  # fmt: skip

@@ -87,6 +87,8 @@ async def list_models(target: Target, game: str | None, name: str | None, first:
         own = {field: found.get(field) for field in ("config", "generation", "abandoned", "kept_states")}
         older = [one for one in found.get("kept_states", ()) if page["items"] and one < page["items"][0]["generation"]]
         hint = f"states are also kept for generations {', '.join(map(str, older))}" if older else ""
+        if not page["items"] and found.get("experiments"):
+            echo_err(f"{found['config']} has no generations to list; try {', '.join(found['experiments'][:5])}")
         render({**own, **page}, print_generations, hint)
         return
     if name is not None or first is not None:

@@ -96,3 +96,11 @@ def test_gate_games_are_not_shown_as_rated(run_at):
         node.answers["GET", "/elo/history"] = (200, {"items": [row | {"is_gate": gate} for gate in (True, False)]})
         lines = run_at(node.address, "elo", "history")[1].splitlines()[1:]
     assert [line.split()[-4:] for line in lines] == [["no", "w", "yes", "-"], ["yes", "w", "no", "-"]]
+
+
+def test_an_empty_list_of_generations_names_the_experiments(run_at):
+    with FakeNode() as node:
+        node.answers["GET", "/models/a"] = (200, {"config": "a_2p", "experiments": ["a_2p:main"]})
+        node.answers["GET", "/models/a_2p/generations"] = (200, {"items": []})
+        code, _, errors = run_at(node.address, "model", "list", "a")
+        assert code == 0 and "a_2p:main" in errors

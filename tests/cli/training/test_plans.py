@@ -77,6 +77,15 @@ def lines_of(text):
     return [" ".join(line.split()) for line in text.splitlines()]
 
 
+def test_a_model_that_a_newer_one_passed_is_not_called_rejected(node, run_at):
+    history = [entry(4, "a", "z", False), entry(5, "b", "e", False), entry(6, "c", None, False) | {"errors": 0}]
+    history += [entry(7, "d", None, False) | {"errors": 2}, entry(8, "e", "z", True)]
+    report = {"state": "running", "endless": True, "first_generation": 4, "generation": 8, "history": history}
+    node.answers["GET", "/loop/status"] = (200, report)
+    lines = lines_of(run_at(node.address, "loop", "status", "l")[1])
+    assert [line.split()[-1] for line in lines[-5:]] == ["no", "overtaken", "overtaken", "no", "yes"]
+
+
 def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, run_at):
     elo, score = {"value": 171, "low": 100, "high": 240}, {"value": 0.73}
     node.answers["GET", "/loop/status"] = (200, {
@@ -127,7 +136,8 @@ def test_the_end_has_the_cost_and_few_fields(node, run_at, dollars, unpriced, se
 )
 def test_a_status_tells_finished_generations_from_the_current_one(node, run_at, report, finished, step):
     node.answers["GET", "/loop/status"] = (200, {"state": "running", **report})
-    assert {f"generations {finished} finished", f"step {step}"} <= set(
+    since = f", starting with generation {report['first_generation']}" if "first_generation" in report else ""
+    assert {f"generations {finished} finished{since}", f"step {step}"} <= set(
         lines_of(run_at(node.address, "loop", "status", "l")[1])
     )
 
