@@ -68,9 +68,10 @@ async def add(call: Call) -> GameAdded:
     game = await _manifest(call, sha256)
     is_new = game.name not in call.node.replica.machine.tables.games
     op = _registration(game, sha256, call.principal)
+    returning = _taken_back(call.node.replica.machine.tables, op)
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
-    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else [])
+    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning)
     return {**added, "bundle": sha256, "warnings": warnings}
 
 
@@ -135,6 +136,19 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
             if why is not None:
                 stages.setdefault(why, []).append(name)
     return [f"{', '.join(names)}: {why}" for why, names in stages.items()]
+
+
+def _taken_back(tables: Tables, op: AddGame) -> list[str]:
+    """Warn if this is code that a restore has replaced. The user's directory still has it."""
+    current = tables.games.get(op.name)
+    if current is None or current.bundle == op.bundle:
+        return []
+    return [
+        f"this is the same code as version {one.version}, which a restore replaced; "
+        f"to take it back again, run ringraft game restore {op.name} {current.version}"
+        for one in versions_of(tables, op.name)
+        if one.bundle == op.bundle and one.version > current.version
+    ][-1:]
 
 
 def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:

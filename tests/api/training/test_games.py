@@ -113,6 +113,8 @@ async def test_an_earlier_version_is_listed_and_restored_for_a_running_loop(clus
     assert "POST /games/mine/restore" in str((await api.get("/admin/audit"))[1])
     assert (await api.post("/games/mine/restore", {"version": 3, "dry_run": True}))[0] == 404
     assert (await api.get("/games/hex8/versions"))[1] == {"items": []}
+    again, back = [" ".join((await api.post("/games", body))[1]["warnings"]) for body in reversed(bundles)]
+    assert "version 2" in again and "ringraft game restore mine 1" in again and "restore" not in back
 
 
 async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
