@@ -244,7 +244,10 @@ def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older
     cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
     steps = [f"ringraft loop pause {training.loop.loop_id}"] if training.loop and training.is_running else []
     if bad and good and bad != good:
-        cause += f"; version {bad} of the code trained generation {number}, and version {good} the best model"
+        while number > best + 1 and (one := generation(tables, key, number - 1)) and one.game_version == bad:
+            number -= 1
+        cause += f"; version {bad} of the code has trained from generation {number} on, "
+        cause += f"and version {good} trained the best model"
         if training.version != good:
             steps.append(f"ringraft game restore {game_name(key.partition(SEPARATOR)[0])} {good}")
         fix = "run "

@@ -256,6 +256,11 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
     [problem] = of_training(run.tables)
     assert problem.cause == Naming("collapsed", "since generation 3", "version 2")
     assert problem.fix == Naming("ringraft game restore toy 1", f"ringraft model rollback {KEY} --to 2")
+    await run.post("/loop/cancel", id=loop)
+    await run.start("endless")
+    await run.until_after(3 + 2 * COLLAPSED_MIN, "selfplay")
+    [problem] = of_training(run.tables)
+    assert problem.cause == Naming("version 2", "from generation 3 on"), "also where an earlier loop trained that"
     await run.post("/models/toy/rollback", to=2)
     assert not list(of_training(run.tables))
 
