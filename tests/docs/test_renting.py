@@ -55,7 +55,7 @@ def test_the_documented_pool_rents_a_machine_runs_a_command_and_gives_it_back(te
     flags = re.search(r"--set .*", terminal(stand_in, until="output.log"))[0]
     port = free_ports(3)[0]
     terminal(cluster.replace("$FLAGS", f"{flags} --port {port}"), until="in another terminal")
-    output = terminal("".join(commands).replace(":8770", f":{port}"))
+    output = terminal(re.sub(r":877(\d)", lambda found: f":{port + int(found[1])}", "".join(commands)))
     assert re.search(r"^hello$", output, re.MULTILINE), output
     assert re.search(r"^machines +1 \(1 running\)", output, re.MULTILINE), output
     assert "pool cheap is removed" in output
