@@ -29,7 +29,7 @@ TRAIN = """echo %s >> "$1/history"
 
 @pytest.fixture
 def toy(tmp_path):
-    cluster = Cluster(tmp_path, "--set", "campaign.kept_states_per_doubling=8", environment=SECURED)
+    cluster = Cluster(tmp_path, environment=SECURED)
     cluster.headers = {"Authorization": f"Bearer {SECRET}"}
     try:
         yield cluster.start()
@@ -85,7 +85,7 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     assert (done["status"], done["abandoned"][0]["first"]) == ("rolled_back", first_bad)
     resumed = done["next_generation"]
     assert words_of(resumed) == ["good"] * (good + 1), "the good state, and no game of a bad model"
-    listed = answer(toy, "model", "list", "toy", "--name", "a")["items"]
+    listed = answer(toy, "model", "list", "toy", "--name", "a", "--first", 1)["items"]
     assert [one["generation"] for one in listed if one["is_abandoned"]] == list(range(first_bad, resumed))
     assert (listed[resumed - 1]["parent_generation"], listed[resumed - 1]["node"]) == (good, "w1")
     assert (
@@ -98,6 +98,9 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     answer(toy, "backup", "create", tmp_path / "run.backup", "--files", tmp_path / "copies")
     restore(toy, tmp_path / "run.backup", "--files", tmp_path / "copies")
     start_worker(toy)
-    undone = answer(toy, "model", "rollback", "toy:a", "--to", first_bad)
+    # Both ends of a rollback keep their states, however many generations the loop has trained since.
+    left = resumed - 1
+    undone = answer(toy, "model", "rollback", "toy:a", "--to", left)
     answer(toy, "loop", "resume", loop)
-    assert words_of(undone["next_generation"])[: good + 2] == [*["good"] * good, "bad", "good"], json.dumps(undone)
+    history = ["bad" if one["version"] == 2 else "good" for one in listed[:left]]
+    assert words_of(undone["next_generation"])[: left + 1] == [*history, "good"], json.dumps(undone)
