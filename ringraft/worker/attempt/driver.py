@@ -381,7 +381,9 @@ class Attempt:
         directories = Directories(services.spares if self._is_short and self._context.user is None else None)
         directory = await services.item_directories.take(self.work_id, self.token, directories)
         self._context = replace(self._context, checkpoint=directory, directories=directories)
-        self._checkpoints = Checkpoints(item, directory, self._context.user, services.staging, services.cluster, note)
+        self._checkpoints = Checkpoints(
+            item, directory, self._context.user, services.staging, services.cluster, note, self._capture.flush_metrics
+        )
         self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
         if executor.resolve is not None:

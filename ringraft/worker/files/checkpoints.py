@@ -21,7 +21,7 @@ import signal
 import stat
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,6 +81,7 @@ class Checkpoints:
         staging: Staging,
         cluster: Cluster,
         note: Callable[[str], None],
+        flush_metrics: Callable[[], Awaitable[None]],
     ) -> None:
         self._item = item
         self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
@@ -89,6 +90,7 @@ class Checkpoints:
         self._staging = staging
         self._cluster = cluster
         self._note = note
+        self._flush_metrics = flush_metrics
         self._rank: int = (item.get("gang") or {}).get("rank") or 0
         self._borrowed: Tree = {}
         self._restored_state: Tree = {}
@@ -190,7 +192,7 @@ class Checkpoints:
         while True:
             try:
                 if (tree := await self._settled_tree()) is not None and not self._has_only_started(tree):
-                    await self._save(tree)
+                    await self._save(tree, is_periodic=True)
             except Changed:
                 continue
             except (BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
@@ -339,7 +341,7 @@ class Checkpoints:
             return f"signal {fatal_signal} ended the program while it was writing the checkpoint"
         return None
 
-    async def _save(self, tree: Tree) -> None:
+    async def _save(self, tree: Tree, *, is_periodic: bool = False) -> None:
         if self._packed is None or self._packed.tree != tree:
             self._serial += 1
             origin, cancelled = Origin(self._item["work_id"], self._lease["token"], self._serial), threading.Event()
@@ -356,6 +358,9 @@ class Checkpoints:
         self._delivered.update(files)
         size = self._packed.size_bytes
         saved = {"serial": self._packed_serial, "files": files, "bytes": size}
+        if is_periodic:
+            # No later attempt repeats the steps before this checkpoint. The last save cannot afford the wait.
+            await self._flush_metrics()
         try:
             await self._post({"checkpoint": saved | self._circumstances(tree)})
         except ApiError as error:

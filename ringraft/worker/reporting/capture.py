@@ -72,9 +72,23 @@ class Capture:
         self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
 
     def _poll_metrics(self, reader: MetricsReader) -> None:
+        self._begin_reading(reader)
+        self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
+
+    def _begin_reading(self, reader: MetricsReader) -> None:
         if (self._reading is None or self._reading.done()) and reader.has_new_data(is_last=False):
             self._reading = asyncio.create_task(self._read_metrics(reader, is_last=False))
-        self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
+
+    async def flush_metrics(self) -> None:
+        """Upload the metrics that the program has written so far, and wait briefly until they are stored."""
+        if self._metrics is None:
+            return
+        for _ in range(2):  # A read that is already under way may miss the newest lines.
+            self._begin_reading(self._metrics)
+            if self._reading is not None:
+                await asyncio.wait([self._reading])
+        if self.stored.points < self.position.points:
+            await self._uploader.flush(self)
 
     async def _read_metrics(self, reader: MetricsReader, *, is_last: bool) -> None:
         await asyncio.to_thread(reader.read, is_last=is_last)
@@ -138,7 +152,8 @@ class Uploader:
         self._cluster = cluster
         self._waiting: dict[Capture, None] = {}
         """The captures with new data, in upload order."""
-        self._flushes: dict[Capture, asyncio.Event] = {}
+        self._flushes: dict[Capture, tuple[Position, asyncio.Event]] = {}
+        """The position that a flush waits for, and the event that ends its wait."""
         self._has_new_data = asyncio.Event()
         self._is_urgent = asyncio.Event()
         self._is_failing = False
@@ -158,12 +173,14 @@ class Uploader:
         self.notice(capture)
         if self._is_failing:
             return
-        self._flushes[capture] = done = asyncio.Event()
+        done = asyncio.Event()
+        self._flushes[capture] = own = capture.position, done
         self._is_urgent.set()
         try:
             await _wait(done, CLOSE_S)
         finally:
-            del self._flushes[capture]
+            if self._flushes.get(capture) is own:
+                del self._flushes[capture]
 
     async def drain(self) -> None:
         """Try once more to upload the pending data, before the worker stops."""
@@ -186,7 +203,7 @@ class Uploader:
                 if not self._is_failing:
                     logger.warning("cannot upload output yet action=output_waits error=%s", error)
                 self._is_failing = True
-                for done in self._flushes.values():
+                for _, done in self._flushes.values():
                     done.set()
                 self._drop_oldest()
                 is_unsupported = isinstance(error, ApiError) and error.status in (404, 405)
@@ -215,8 +232,8 @@ class Uploader:
             # None means that the cluster no longer knows the attempt, and will never accept its output.
             capture.stored = capture.position if stored is None else Position(**stored)
             self.notice(capture)
-            if capture not in self._waiting and capture in self._flushes:
-                self._flushes[capture].set()
+            if capture in self._flushes and not capture.stored.lacks(self._flushes[capture][0]):
+                self._flushes.pop(capture)[1].set()
         return size
 
     def _drop_oldest(self) -> None:

@@ -3,10 +3,11 @@
 import pytest
 
 from ringraft.client import Unreachable
+from ringraft.data.output import Update
 from ringraft.data.store import Store
 from ringraft.worker.files import checkpoints
 from ringraft.worker.files.checkpoint_files import unpack
-from tests.waiting import leave_time_async, until
+from tests.waiting import HANG_S, leave_time_async, until
 from tests.worker.kit import Config, FakeTransfer
 
 PRELUDE = "d=$RINGRAFT_CHECKPOINT_DIR; wait_here() { echo ready; while :; do sleep 0.05; done; }; "
@@ -100,6 +101,16 @@ async def test_crash_during_a_save_keeps_the_previous_checkpoint(make, cluster, 
     (tmp_path / "go").touch()
     await until(lambda: cluster.reports["fail"])
     assert stored(cluster, tmp_path) == {"step": "1\n"}
+
+
+async def test_the_metrics_before_a_checkpoint_are_stored_before_it(make, cluster, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.reporting.capture.UPLOAD_S", 100 * HANG_S)
+    monkeypatch.setattr("ringraft.worker.reporting.capture.CLOSE_S", HANG_S)
+    script = """echo '{"step": 7, "loss": 1}' >>$RINGRAFT_METRICS_FILE; echo 7 >$d/step; wait_here"""
+    await started(make, cluster, shell(script), checkpoint_s=0.05)
+    await until(lambda: "checkpoint" in cluster.items["a"])
+    path, body = next(call for call in cluster.calls if call[0] in ("/work/output", "/work/checkpoint"))
+    assert path == "/work/output" and Update.from_json(body["updates"][0]).end.points == 1
 
 
 async def test_a_checkpoint_is_recorded_only_after_its_files_are_replicated(make, cluster):
