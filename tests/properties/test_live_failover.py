@@ -23,7 +23,7 @@ from chaos.run.__main__ import read_plan
 from chaos.run.faults import CannotRun
 from chaos.run.plan import MODES, RunPlan
 from chaos.run.runner import Runner
-from tests.breadth import sampled
+from tests.breadth import by_tier, sampled
 
 SECONDS = 4.0
 SCENARIOS = sorted((Path(chaos.__file__).parent / "scenarios").glob("*.json"))
@@ -88,19 +88,11 @@ def assert_no_violation(mode: str, schedule: Schedule) -> None:
 
 
 # Each example starts a cluster, so the default suite runs only one. A failure is still shrunk.
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(by_tier(400, long=3600))
 @pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
 def test_no_fault_schedule_violates_a_guarantee(mode: str) -> None:
-    few = settings(max_examples=1, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
-    few(given(schedules)(lambda schedule: assert_no_violation(mode, schedule)))()
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("mode", MODES)
-def test_none_of_many_fault_schedules_violates_a_guarantee(mode: str) -> None:
-    many = settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
-    many(given(schedules)(lambda schedule: assert_no_violation(mode, schedule)))()
+    search = settings(max_examples=by_tier(1, long=25), suppress_health_check=list(HealthCheck))
+    search(given(schedules)(lambda schedule: assert_no_violation(mode, schedule)))()
 
 
 @pytest.mark.timeout(300)
