@@ -39,7 +39,7 @@ def test_run_passes_and_its_report_embeds_the_plan(tmp_path: Path) -> None:
     assert code == 0, output + log
     figures = json.loads(output)
     assert figures["lost"] == figures["doubled"] == 0
-    assert figures["histories"] > 20
+    assert figures["histories"] >= figures["acknowledged"] > 0, "the history of every item was checked"
     assert figures["strikes"] >= 3
     assert json.loads(results.read_text())["command"] == figures["command"]
     page = report.read_text("utf-8")

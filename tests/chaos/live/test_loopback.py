@@ -148,23 +148,26 @@ async def test_cluster_recovers_from_corruption_wipe_transfer_and_worker_faults(
         fault(0.0, 0.6, "transfer_storm", every_s=0.1),
         fault(0.5, 0.3, "worker_zombie", targets=["w1"]),
         fault(0.9, 0.3, "worker_death", targets=["w1"]),
-        fault(4.6, 0.1, "damage", targets=["n2"], how="flip"),
-        fault(6.0, 0.1, "wipe", targets=["n2"]),
     )
-    deletion = fault(0.0, 0.1, "older_file", targets=["n2"], how="gone")
+    on_disk = (
+        fault(0.0, 0.1, "damage", targets=["n2"], how="flip"),
+        fault(0.0, 0.1, "wipe", targets=["n2"]),
+        fault(0.0, 0.1, "older_file", targets=["n2"], how="gone"),
+    )
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3, workers=1))
         async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
-            runner = ScheduleRunner(Schedule(1, 6.2, faults), cluster)
-            await runner.run()
-            # A deletion is detectable only after the wiped node has caught up and written its mark file.
-            wiped = loopback.nodes["n2"]
-            await until(lambda: wiped.is_ready and (wiped.directory / "log/mark").exists() and applied(cluster))
-            second = ScheduleRunner(Schedule(1, 0.2, (deletion,)), cluster)
-            await second.run()
-            assert runner.problems() == second.problems() == []
-            counts = [event.effect.count for event in (*runner.events, *second.events) if event.effect]
-            assert counts[1:] == [1, 1, 1, 1, 1], "only leadership transfers may have no effect"
+            runners, node = [ScheduleRunner(Schedule(1, 1.2, faults), cluster)], loopback.nodes["n2"]
+            await runners[0].run()
+            for one in on_disk:
+                # A loss is detectable only after the node has caught up and written its mark file.
+                await until(lambda: node.is_ready and (node.directory / "log/mark").exists() and applied(cluster))
+                runners.append(ScheduleRunner(Schedule(1, 0.2, (one,)), cluster))
+                await runners[-1].run()
+            assert [problem for runner in runners for problem in runner.problems()] == []
+            events = [event for runner in runners for event in runner.events]
+            counts = [event.effect.count for event in events if event.effect]
+            assert counts[1:] == [1, 1, 1, 1, 1], f"only leadership transfers may have no effect: {events}"
             await until(lambda: applied(cluster))
 
 
