@@ -17,6 +17,7 @@ from chaos.live import clocks
 from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.loopback import Loopback
 from chaos.nemesis.base import LEADER, ClusterUnderTest
+from chaos.nemesis.damage import OLD_ENOUGH_S
 from chaos.nemesis.runner import ScheduleRunner
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 from ringraft.config import inherited_environment
@@ -159,6 +160,8 @@ async def test_cluster_recovers_from_corruption_wipe_transfer_and_worker_faults(
         async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
             runners, node = [ScheduleRunner(Schedule(1, 1.2, faults), cluster)], loopback.nodes["n2"]
             await runners[0].run()
+            # Only old files are damaged, and each election rewrites the vote.
+            await until(lambda: time.time() - (node.directory / "log/vote").stat().st_mtime > OLD_ENOUGH_S)
             for one in on_disk:
                 # A loss is detectable only after the node has caught up and written its mark file.
                 await until(lambda: node.is_ready and (node.directory / "log/mark").exists() and applied(cluster))
