@@ -140,7 +140,7 @@ def test_a_rollback_to_a_state_that_is_gone_names_the_nearest_ones():
 def test_a_rollback_without_the_name_of_the_experiment_names_those_with_models():
     queue = with_game()
     queue.done(ops.PromoteModel(f"{KEY}:main", model(1)))
-    assert f"the experiments {KEY}:main have" in generations.to_go_on_from(queue.machine.tables, KEY, 1).detail
+    assert f"that has some: {KEY}:main" in generations.to_go_on_from(queue.machine.tables, KEY, 1).detail
 
 
 def test_a_rollback_is_repeated_without_effect():
