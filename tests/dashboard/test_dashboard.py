@@ -507,8 +507,10 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
 async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, cluster):
     gain = cluster.get("n1", "/training/progress?config=hex5_2p").ok()["verdict"]["gain"]
     entry = {"generation": 0, "number": 2, "model": "a", "against": "a", "promoted": False, "score": None, "games": 4}
+    history = [entry, entry | {"generation": 1, "against": "b", "is_overtaken": True}]
+    history += [entry | {"generation": 2, "promoted": True, "is_abandoned": True}]
     report = {
-        "id": "l", "state": "done", "board_type": "hex5", "num_players": 2, "config": "hex5_2p", "history": [entry],
+        "id": "l", "state": "done", "board_type": "hex5", "num_players": 2, "config": "hex5_2p", "history": history,
         "generation": 1, "generations": 1, "first_generation": 2, "games": 4, "busy_s": {"selfplay": 14},
         "final": {"wins": 3, "draws": 0, "losses": 1, "score": {"value": 0.75}},
     }  # fmt: skip
@@ -520,7 +522,9 @@ async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, clu
     await page.go("#/plan/loop/l")
     await page.shows("#verdict", f"{gain['value']:+.0f} Elo")
     text = await page.text(".page")
-    assert all(part in text for part in ("1 of 1", "Same as the best", "75", "uploads included"))
+    assert all(
+        part in text for part in ("1 of 1", "Same as the best", "Overtaken", "Abandoned", "75", "uploads included")
+    )
 
 
 async def test_repeated_games_are_warned_of_on_the_item_and_the_gauntlet(page, cluster):

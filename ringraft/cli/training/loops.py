@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -65,16 +64,14 @@ def _advance(report: Report) -> tuple[int, int | None, str]:
     return _finished(report), report.get("generations"), text
 
 
-def _outcome(entry: Report, history: Sequence[Report]) -> str:
+def _outcome(entry: Report) -> str:
     if entry.get("is_abandoned"):
         return "abandoned"
     if entry["promoted"]:
         return "promoted"
-    if entry["model"] == (against := entry.get("against")):
+    if entry["model"] == entry.get("against"):
         return "same as the best"
-    # Gates can overlap. If a newer model passes first, this one must beat that, or is dropped where there is no gate.
-    newer = [one["model"] for one in history if one["promoted"] and _number(one) > _number(entry)]
-    return "overtaken" if against in newer or (newer and not against and entry.get("errors") == 0) else "rejected"
+    return "overtaken" if entry.get("is_overtaken") else "rejected"
 
 
 async def _details(client: Client, report: Report) -> Report:
@@ -103,7 +100,7 @@ def _shown(report: Report) -> Report:
     since = f", starting with generation {first}" if (first := report.get("first_generation", 1)) > 1 else ""
     return shown | {
         "generations": f"{_generations(report, ' of ')} finished{since}",
-        "history": [one | {"outcome": _outcome(one, history)} for one in history],
+        "history": [one | {"outcome": _outcome(one)} for one in history],
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "settings": {
             key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
@@ -123,7 +120,7 @@ def _summary(report: Report) -> list[str]:
     history, best, lines = report.get("history", ()), report.get("best"), []
     if (count := _finished(report)) > 0 and history:
         among = "" if len(history) >= count else f". Of the last {len(history)}"
-        counts = Counter(_outcome(one, history) for one in history)
+        counts = Counter(_outcome(one) for one in history)
         outcomes = ", ".join(f"{times} {outcome}" for outcome, times in counts.items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if final := report.get("final"):

@@ -62,6 +62,8 @@ def loop_view(
     for entry in report.get("history", ()):
         if generations.is_abandoned(tables, record.key, entry.get("number", 0)):
             entry["is_abandoned"] = True
+        if is_overtaken(entry, report["history"]):
+            entry["is_overtaken"] = True
     return {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
@@ -107,6 +109,15 @@ def _step_report(record: LoopRecord, lookup: Lookup) -> Json:
         return {"state": step["state"].lower()}
     step = {**step, "config": loop.changed(step["config"], unpacked_map(record.changes))}
     return report | {"next": step["work_id"]} | progress_of(step, loop.report, lookup)
+
+
+def is_overtaken(entry: Json, history: list[Json]) -> bool:
+    """Whether a model lost only to a newer one that passed its gate first. Without a gate it played no match."""
+    if entry["promoted"]:
+        return False
+    newer = [one["model"] for one in history if one["promoted"] and one["generation"] > entry["generation"]]
+    against = entry.get("against")
+    return against in newer if against else bool(newer) and entry.get("errors") == 0
 
 
 def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:

@@ -109,9 +109,14 @@ function loopButton({ id, state }) {
 
 const interval = (elo) =>
   elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
-const outcome = ({ promoted, model, against }) =>
-  promoted ? badge("Promoted", "green") : badge(model === against ? "Same as the best" : "Rejected");
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
+
+function outcome(entry) {
+  if (entry.is_abandoned) return badge("Abandoned");
+  if (entry.promoted) return badge("Promoted", "green");
+  if (entry.model === entry.against) return badge("Same as the best");
+  return badge(entry.is_overtaken ? "Overtaken" : "Rejected");
+}
 
 function gauntlet(report) {
   return [

@@ -4,6 +4,7 @@ import pytest
 
 from ringraft.cli.work import warnings
 from ringraft.client import plans
+from ringraft.training.history.loops import is_overtaken
 from tests.cli.fake_node import FakeNode, item
 from tests.wording import Naming
 
@@ -80,6 +81,7 @@ def lines_of(text):
 def test_a_model_that_a_newer_one_passed_is_not_called_rejected(node, run_at):
     history = [entry(4, "a", "z", False), entry(5, "b", "e", False), entry(6, "c", None, False) | {"errors": 0}]
     history += [entry(7, "d", None, False) | {"errors": 2}, entry(8, "e", "z", True)]
+    history = [one | {"is_overtaken": is_overtaken(one, history)} for one in history]
     report = {"state": "running", "endless": True, "first_generation": 4, "generation": 8, "history": history}
     node.answers["GET", "/loop/status"] = (200, report)
     lines = lines_of(run_at(node.address, "loop", "status", "l")[1])
