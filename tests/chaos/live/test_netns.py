@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,9 @@ from chaos.live import groups, namespaces, tracer, volume
 from chaos.live.environment import Ability, Setup, why_unsupported
 from chaos.live.groups import Groups
 from chaos.live.netns import Netns
-from chaos.nemesis.base import ClusterUnderTest
+from chaos.nemesis.base import ClusterUnderTest, Nemesis
 from chaos.nemesis.catalogue import CATALOGUE
+from chaos.nemesis.disks import FullDisk, KillAtSyscall, PowerCut, ReadOnlyDisk, SlowSync, SyscallError
 from chaos.nemesis.runner import ScheduleRunner
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 from tests.waiting import leave_time_async, until
@@ -99,36 +101,53 @@ async def test_frozen_processes_of_a_killed_run_are_cleaned_up() -> None:
     assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
 
 
-DISKS = (
-    fault(0.0, 1.0, "slow_disk", targets=["n1"], longer_ms=50),
-    fault(0.2, 0.6, "full_disk", targets=["n2"]),
-    fault(0.2, 0.6, "read_only_disk", targets=["n3"]),
-    fault(1.2, 0.3, "power_cut", targets=["n1", "n2", "n3"]),
-    fault(1.3, 0.3, "power_cut", targets=["n1"]),
-    fault(2.6, 2.0, "failing_call", targets=["n3"], call="fdatasync", error="EIO", when=1),
-    fault(2.6, 2.0, "death_in_call", targets=["n2"], call="pwrite64", when=2),
-)
 no_volumes = volume.missing() or tracer.missing()
+
+
+async def inject(cluster: ClusterUnderTest, *faults: Nemesis, lasts_until: Callable[[], object]) -> list[int]:
+    """Keep the faults active until the condition holds. Returns the count of each effect once all nodes are back."""
+
+    async def has_recovered() -> bool:
+        await cluster.restart_exited()
+        return all(node.is_ready for node in cluster.nodes.values()) and await cluster.leader() is not None
+
+    try:
+        for one in faults:
+            await one.start(cluster)
+        await until(lasts_until)
+    finally:
+        for one in faults:
+            await one.heal(cluster)
+    await until(has_recovered)
+    return [one.effect().count for one in faults]
 
 
 @pytest.mark.long
 @needs_hosts
 @pytest.mark.skipif(no_volumes is not None, reason=str(no_volumes))
 async def test_disk_faults_have_an_effect(tmp_path: Path) -> None:
+    def exited(name: str) -> Callable[[], bool]:
+        return lambda: not netns.nodes[name].is_running
+
     async with Netns(PREFIX, tmp_path) as netns:
         await netns.start(Setup(voters=3, prepare=frozenset({Ability.VOLUME})))
         async with ClusterUnderTest(netns, random.Random(1)) as cluster:
-            runner = ScheduleRunner(Schedule(1, 4.0, DISKS), cluster)
             load = asyncio.create_task(add_items(cluster))
-            await runner.run()
-            load.cancel()
-            await asyncio.gather(load, return_exceptions=True)
-            assert runner.problems() == []
-            counts = [event.effect.count for event in runner.events if event.effect is not None]
-            assert counts[3:5] == [3, 0], "the power of n1 was cut already"
-            assert [count > 0 for count in counts] == [True, True, True, True, False, True, True], runner.events
-            assert runner.problems() == []
-            await until(cluster.leader)
+            try:
+                slow = SlowSync(("n1",), longer_ms=50)
+                await inject(cluster, slow, lasts_until=lambda: slow.effect().count)
+                unwritable = FullDisk(("n2",)), ReadOnlyDisk(("n3",))
+                assert await inject(cluster, *unwritable, lasts_until=exited("n3")) == [1, 1]
+                cuts = PowerCut(("n1", "n2", "n3")), PowerCut(("n1",))
+                assert await inject(cluster, *cuts, lasts_until=exited("n1")) == [3, 0], "n1 had no power already"
+                failing = SyscallError(("n3",), "fdatasync", "EIO", when=1)
+                assert await inject(cluster, failing, lasts_until=exited("n3")) != [0]
+                killing = KillAtSyscall(("n2",), "pwrite64", when=2)
+                assert await inject(cluster, killing, lasts_until=exited("n2")) == [1]
+            finally:
+                load.cancel()
+                await asyncio.gather(load, return_exceptions=True)
+            assert cluster.failures == []
 
 
 BAD_LINKS = (
