@@ -63,6 +63,8 @@ LIVELOCK_TERMS = 10
 """The number of terms allowed after healing. Each sample with CPU starvation allows one more."""
 ACKNOWLEDGED_MIN = 10
 """A run with fewer acknowledged items proves nothing. A healthy cluster reaches this in a second."""
+REPEATS_MAX = 4
+"""How often a schedule is repeated while the run proves nothing, as a short run on a busy machine may."""
 EFFECT_WITHIN_S = 3.0
 """A kind of fault that was active for this long in total without any effect fails the run."""
 
@@ -92,6 +94,7 @@ class Runner:
         self.monitor: Monitor | None = None
         self.schedule: Schedule | None = None
         self._expected_failures: list[ExpectedFailure] = []
+        self._healed: list[FaultEvent] = []
         self._folder = folder
         self._show = show
         self._rng = random.Random(plan.seed)
@@ -174,13 +177,12 @@ class Runner:
         # A node may still exit for a while after a fault has healed.
         supervising = asyncio.create_task(cluster.supervise())
         try:
-            assert self.schedule is not None
             self._enter("faults")
-            runner = ScheduleRunner(self.schedule, cluster, on_event=self._on_event)
-            await _first_failure(asyncio.create_task(self._run_schedule(runner)), [*workload_tasks, supervising])
+            injecting = asyncio.create_task(self._inject(cluster, client, context))
+            await _first_failure(injecting, [*workload_tasks, supervising])
             self._enter("heal")
             self.outcome.healed_s = monitor.now_s()
-            self._check_fault_effects(runner)
+            self._check_fault_effects()
             await wait_listening(environment.nodes, LoadAwareTimeout(READY_S, cluster.pids))
             self._enter("wait")
             await wait_serving(client, LoadAwareTimeout(SERVE_S, cluster.pids))
@@ -203,13 +205,13 @@ class Runner:
         self._check_history(context, found)
         await self._check_leaks(monitor, baseline, len(found[0].items), LoadAwareTimeout(LEAK_TIMEOUT_S, cluster.pids))
 
-    def _check_fault_effects(self, runner: ScheduleRunner) -> None:
+    def _check_fault_effects(self) -> None:
         """Fail the run if a kind of fault never had an effect.
 
         A single fault may have none, for example a slow disk while nothing is written.
         """
-        for name in sorted({event.fault.name for event in runner.events}):
-            of_kind = [one for one in runner.events if one.fault.name == name and one.effect is not None]
+        for name in sorted({event.fault.name for event in self._healed}):
+            of_kind = [one for one in self._healed if one.fault.name == name and one.effect is not None]
             silent = [one for one in of_kind if one.effect is not None and one.effect.is_missing]
             if silent and len(silent) == len(of_kind) and sum(one.fault.for_s for one in silent) >= EFFECT_WITHIN_S:
                 message = "; ".join(f"{one.fault.describe()} at {one.fault.at_s:g} s" for one in silent)
@@ -219,15 +221,33 @@ class Runner:
             elif silent:
                 self.outcome.notes[f"{name} without effect"] = len(silent)
         if "membership" in self.plan.workloads:
-            of_kind = [one for one in runner.events if one.fault.name == Replace.name and one.effect is not None]
-            self.outcome.notes["voters replaced"] = sum(one.effect.count for one in of_kind if one.effect is not None)
-            if not self.outcome.notes["voters replaced"]:
-                self._add_violation("fault_without_effect", f"none of {len(of_kind)} replacements removed a voter")
+            removed = self._voters_removed()
+            self.outcome.notes["voters replaced"] = sum(removed)
+            if not any(removed):
+                self._add_violation("fault_without_effect", f"none of {len(removed)} replacements removed a voter")
 
-    async def _run_schedule(self, runner: ScheduleRunner) -> None:
+    def _voters_removed(self) -> list[int]:
+        """Return the number of voters that each replacement removed."""
+        return [one.effect.count for one in self._healed if one.fault.name == Replace.name and one.effect is not None]
+
+    async def _inject(self, cluster: ClusterUnderTest, client: Client, context: WorkloadContext) -> None:
+        """Execute the schedule, and repeat it while too little has happened. The checks cover all repeats."""
+        await self._run_schedule(cluster)
+        for repeat in range(1, REPEATS_MAX + 1):
+            lacks_replacement = "membership" in self.plan.workloads and not any(self._voters_removed())
+            lacks_items = "queue" in self.plan.workloads and len(context.known) < ACKNOWLEDGED_MIN
+            if not lacks_replacement and not lacks_items:
+                return
+            self.outcome.notes["schedule repeats"] = repeat
+            await wait_listening(cluster.nodes, LoadAwareTimeout(READY_S, cluster.pids))
+            await wait_serving(client, LoadAwareTimeout(SERVE_S, cluster.pids))
+            await self._run_schedule(cluster)
+
+    async def _run_schedule(self, cluster: ClusterUnderTest) -> None:
         """Execute the schedule, and keep the load running for its full duration."""
-        end_s = now_s() + runner.schedule.seconds
-        await runner.run()
+        assert self.schedule is not None
+        end_s = now_s() + self.schedule.seconds
+        await ScheduleRunner(self.schedule, cluster, on_event=self._on_event).run()
         await asyncio.sleep(max(0.0, end_s - now_s()))
 
     def _enter(self, phase: str) -> None:
@@ -243,6 +263,7 @@ class Runner:
             self.open[event.number] = event.fault.describe()
         else:
             self.open.pop(event.number, None)
+            self._healed.append(event)
             assert event.started_s is not None
             began_s = self.outcome.began_s
             effect = event.effect.describe() if event.effect is not None else ""

@@ -15,12 +15,15 @@ import chaos
 import chaos.run.__main__ as command
 from chaos.live import namespaces
 from chaos.nemesis.schedule import Schedule, ScheduledFault
+from chaos.run import runner
 from chaos.run.__main__ import read_plan
 from chaos.run.plan import RunPlan
 from tests.waiting import HANG_S
 
 PLANTED = Path(chaos.__file__).parent / "scenarios" / "planted"
 SHORT = ("--env", "loopback", "--duration", "6s", "--faults", "kill,pause")
+DETECTED_WITHIN_ITEMS = 2000
+"""Some planted bugs show once in a few hundred items, which is more than a busy machine adds in one run."""
 
 
 def run_chaos(*arguments: str) -> tuple[int, str, str]:
@@ -49,7 +52,18 @@ def test_run_passes_and_its_report_embeds_the_plan(tmp_path: Path) -> None:
     plan = read_plan(report)
     assert (plan.seed, plan.faults) == (4, ("kill", "pause"))
     assert plan.schedule is not None
-    assert len(plan.schedule["strikes"]) == figures["strikes"]
+    assert len(plan.schedule["strikes"]) * (1 + figures["seen"].get("schedule repeats", 0)) == figures["strikes"]
+
+
+async def test_run_that_proves_nothing_repeats_its_faults_and_then_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "ACKNOWLEDGED_MIN", 10**9)
+    schedule = Schedule(1, 0.2, (ScheduledFault(0.0, 0.1, "pause", {"targets": ["n1"]}),))
+    plan = RunPlan(nodes=1, workloads=("queue",), schedule=json.loads(schedule.as_json()))
+    figures = (await runner.Runner(plan, tmp_path).run()).figures()
+    assert (figures["strikes"], figures["seen"]["schedule repeats"]) == (5, 4)
+    assert figures["rules"] == {"nothing_shown": 1}
 
 
 def test_unsupported_run_exits_with_2_and_a_reason() -> None:
@@ -127,7 +141,7 @@ def test_list_shows_which_faults_loopback_supports() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "mutant",
     [
@@ -142,10 +156,20 @@ def test_list_shows_which_faults_loopback_supports() -> None:
 )
 def test_planted_bug_is_detected(mutant: str, tmp_path: Path) -> None:
     report = str(tmp_path / "report.html")
-    code, output, log = run_chaos(
-        "run", *SHORT, "--duration", "20s", "--seed", "4", "--mutant", mutant, "--report", report
-    )
-    assert code == 1, output + log
+    plan = (*SHORT, "--duration", "20s", "--mutant", mutant, "--json", "--report", report)
+    # A busy machine can break these rules without a bug. But one bug shows as a lease that never expires.
+    inconclusive = {"nothing_shown", "fault_without_effect"}
+    if mutant != "lease_by_local_clock":
+        inconclusive.add("not_settled")
+    items, seed = 0, 4
+    while items < DETECTED_WITHIN_ITEMS:
+        code, output, log = run_chaos("run", *plan, "--seed", str(seed))
+        figures = json.loads(output)
+        if figures["rules"].keys() - inconclusive:
+            assert code == 1, output + log
+            return
+        items, seed = items + figures["acknowledged"], seed + 1
+    pytest.fail(f"no violation in {items} items")
 
 
 @pytest.mark.long
