@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.tls.authority import Authority, KeyPair
 from tests.fleet.machines import ROOT, RUN_S, Machines, make_locks, make_wheel, missing, run
 from tests.fleet.releases import outcome, succeeds, writing
@@ -192,7 +193,6 @@ def release_0_2_0(directory):
 
 
 def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announced(start):
-    pytest.importorskip("openskill", reason="0.2.0 needs openskill, and its hosts get this interpreter's packages")
     machines = start(*VOTERS, "w1")
     tree, old_wheel = release_0_2_0(machines.directory)
     old, new = source(old_wheel), source(make_wheel(machines.directory, "7.0.0"))
@@ -216,9 +216,9 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
         findings = json.loads(machines.ringraft("doctor", "--no-node", "--json").stdout)["findings"]
         assert [one["level"] for one in findings if one["check"] == "digest"] in (["ok"], ["warn"]), findings
 
-    cluster_id = get("/status")["cluster_id"]
+    cluster_id, now = get("/status")["cluster_id"], COMMAND_VERSION
     with writing(machines, VOTERS, "secret"):
-        for nodes, expected in (("w1,n1", [7, 6, 6]), ("n2", [7, 7, 6])):
+        for nodes, expected in (("w1,n1", [now, 6, 6]), ("n2", [now, now, 6])):
             assert "CANNOT BE UNDONE" not in succeeds(machines.fleet("update", *new, "--nodes", nodes)).stderr
             assert versions() == expected
             for leader in ("n1", "n3"):
@@ -226,18 +226,18 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
                 assert_job_runs_without_secrets(machines)
                 assert_same_state()
         succeeds(machines.fleet("rollback", "--nodes", "n1,w1"))
-        assert versions() == [6, 7, 6]
+        assert versions() == [6, now, 6]
         assert_same_state()
 
         pids = machines.pids()
         machines.write_hosts(VOTERS, STEADY | AS_NOBODY, w1={"worker": {"cache_gb": 5}})
         said = succeeds(machines.fleet("update", *new, "--dry-run")).stderr
-        assert "CANNOT BE UNDONE: when the last voter starts, the command version rises from 6 to 7" in said
+        assert f"CANNOT BE UNDONE: when the last voter starts, the command version rises from 6 to {now}" in said
         assert "CANNOT BE UNDONE: on w1, 0." in said and "worker.cache_gb" in said
         assert "Go on?" in at_a_terminal(machines, ["update", *common, *new], answer="n")
         assert machines.pids() == pids
         assert "CANNOT BE UNDONE" in succeeds(machines.fleet("update", *new)).stderr
-        assert versions() == [7, 7, 7]
+        assert versions() == [now, now, now]
 
         pids = machines.pids()
         for command in (["rollback"], ["update", *old]):
