@@ -130,6 +130,16 @@ def test_a_campaign_that_fails_everywhere_still_stops_and_no_worker_is_blamed(co
     assert not fleet.taken_out()
 
 
+def test_an_idle_worker_is_not_blamed_after_a_campaign_was_repaired_and_resumed():
+    fleet = Fleet(["idle", "busy"], ["idle", "busy"], slots=4)
+    create(fleet, item_units=1)
+    fleet.run(100, 5000, lambda: "CAMPAIGN_PAUSED" in dict(fleet.events))
+    fleet.names, fleet.broken = ["busy"], set()
+    fleet.done(ops.ResumeCampaign("k"))
+    fleet.run(20, 30_000)
+    assert Counter(fleet.states().values())["COMPLETED"] > 2 and not fleet.taken_out()
+
+
 def out_of_service():
     fleet = Fleet(["bad", "good"], ["bad"], slots=4)
     fleet.done(ops.AddBatch(tuple(new_item(f"i{number}") for number in range(4))))

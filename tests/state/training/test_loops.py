@@ -280,3 +280,44 @@ def test_a_model_that_is_the_same_as_the_best_is_listed_against_itself():
         finish(queue, queue.claim()[0], {"state": "done"})
     history = msgpack.unpackb(queue.machine.tables.loops[LOOP].report)["history"]
     assert [(one["promoted"], one["against"]) for one in history] == [(True, None), (False, best), (False, None)]
+
+
+def code_version(number):
+    return ops.AddGame("hex8", bytes([number]) * 32, ("random",), (), b"\x80", "dev")
+
+
+def with_params(**params):
+    both = endless()
+    play = replace(both.play, config=msgpack.packb({"params": params}))
+    return ops.ChangeLoop(LOOP, basis=b"", changes=msgpack.packb({"params": params}), order=replace(both, play=play))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_blamed"),
+    [
+        pytest.param([], [], True, id="the same work"),
+        pytest.param([code_version(3)], [], False, id="old code ends after bad code began"),
+        pytest.param([with_params(depth=-1)], [], False, id="old parameters end after bad ones began"),
+        pytest.param([], [code_version(3)], False, id="corrected code"),
+        pytest.param([], [ops.RestoreGame("hex8", 1)], False, id="restored code"),
+        pytest.param([], [with_params(depth=1)], False, id="corrected parameters"),
+        pytest.param([], [ops.ControlLoop(LOOP, "pause"), ops.ControlLoop(LOOP, "resume")], False, id="another repair"),
+    ],
+)
+def test_a_worker_is_not_blamed_for_failing_at_other_work_than_succeeds_elsewhere(before, after, is_blamed):
+    queue = started()
+    for number, node in enumerate(("a", "b"), 1):
+        queue.done(code_version(number))
+        queue.done(ops.RegisterNode(node, 1, ("worker",), None, b"", (), "0.4.0", games=msgpack.packb({"code": True})))
+    running = [] if after else queue.claim("b", 2)
+    for op in before:
+        queue.done(op)
+    for item in queue.claim("a", 3):
+        fail(queue, item)
+    restored(queue)
+    for op in after:
+        queue.done(op)
+    first, second = running or queue.claim("b", 2)
+    for item in (first, second):
+        finish(queue, item, {"sha256": sha(queue), "games": 1})
+    assert ("NODE_OUT_OF_SERVICE" in dict(queue.events)) == is_blamed

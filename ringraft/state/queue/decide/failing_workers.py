@@ -3,14 +3,21 @@
 Failures alone prove nothing, because a bug fails everywhere. The proof is another worker's completion of an item that
 failed on this one, or of an item of the same campaign. Any completion on the worker itself clears its record. After a
 pause the worker gets one item on trial, and the pause doubles if that fails too.
+
+Work that has changed in between is not the same work. So a proof needs the same code and parameters as the failure, and
+a campaign's failures are forgotten when its owner changes or resumes it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import zlib
+from collections.abc import Container, Iterable
 from dataclasses import replace
 from typing import Any
 
+import msgpack
+
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide import retries
 from ringraft.state.queue.decide.item import after_failed_attempt
 from ringraft.state.queue.decision import EntryContext, PendingEvent, RecordId
@@ -27,6 +34,7 @@ WORKER_FAULTS_MAX = 4096
 """The most (worker, work type) pairs with a record. Failures of further ones are not counted."""
 PAUSE_FIRST_MS, PAUSE_MS_MAX = 300_000, 3_600_000
 ERROR_CHARS_MAX = 200
+REVISIONS_SINCE = 8
 
 
 class Effects:
@@ -75,6 +83,9 @@ class Effects:
         items = (*listed, (spec.id, spec.minted[0] if spec.minted else ""))[-ITEMS_MAX:]
         excerpt = " ".join(error.split())[:ERROR_CHARS_MAX]
         record = replace(known, items=items, failures=known.failures + 1, error=excerpt, last_log_ms=at.log_ms)
+        if tables.version >= REVISIONS_SINCE:
+            revisions = dict(known.revisions) | {spec.id: _revision(item)}
+            record = replace(record, revisions=tuple((one, revisions[one]) for one, _ in items if revisions.get(one)))
         self._put(record)
         if has_others and _is_proven(record) and at.log_ms >= record.until_log_ms:
             self._suspend(record)
@@ -88,12 +99,14 @@ class Effects:
         self.clear((name, work_type) for name in own)
         failed_at = {name: index for name, index, _ in spec.retries.failures} if spec.retries else {}
         names = failed_at if campaign is None else [key[0] for key in tables.worker_faults if key[1] == work_type]
+        revision = _revision(done) if names else 0
         for name in sorted(names):
             record = tables.worker_faults.get((name, work_type))
             if record is None or record.suspensions or name in own:
                 continue
-            is_same = failed_at.get(name, -1) >= record.first_index
-            if not is_same and sum(of == campaign for _, of in record.items) < FAILURES_MIN:
+            changed = {one for one, failed in record.revisions if failed != revision}
+            is_same = failed_at.get(name, -1) >= record.first_index and spec.id not in changed
+            if not is_same and sum(of == campaign and one not in changed for one, of in record.items) < FAILURES_MIN:
                 continue
             self._put(record := replace(record, proofs=min(PROOFS_MIN, record.proofs + 1)))
             # After an outage every worker has failures. One that is at work again is judged by how that work ends.
@@ -133,6 +146,22 @@ class Effects:
 
 def _is_proven(record: WorkerFaultRecord) -> bool:
     return len(record.items) >= FAILURES_MIN and record.proofs >= PROOFS_MIN
+
+
+def _revision(item: Item) -> int:
+    """A checksum of the code and the parameters that a registered game's item runs with; 0 for any other item."""
+    new = item.spec.new
+    return 0 if new.game is None else zlib.crc32(new.game[2] + msgpack.packb(unpacked_map(new.config).get("params")))
+
+
+def after_repair(tables: QueueTables, campaigns: Container[str]) -> dict[RecordId, None]:
+    """Forget the failures at these campaigns (lower-case ids), except those that took a worker out of service."""
+    records = sorted(tables.worker_faults.items()) if tables.version >= REVISIONS_SINCE else ()
+    return {
+        ("worker_fault", key): None
+        for key, record in records
+        if not record.suspensions and any(of in campaigns for _, of in record.items)
+    }
 
 
 def keys_of(tables: QueueTables, name: str) -> list[tuple[str, str]]:

@@ -16,6 +16,7 @@ from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.add import full
 from ringraft.state.queue.decide.control import key_lifetime
+from ringraft.state.queue.decide.failing_workers import after_repair
 from ringraft.state.queue.decide.item import cancelled
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, SEQS_PER_ENTRY, ClassKey, Item
@@ -172,7 +173,10 @@ def pause(tables: TrainingTables, op: ops.PauseCampaign, at: EntryContext) -> De
 
 @decides(ops.ResumeCampaign)
 def resume(tables: TrainingTables, op: ops.ResumeCampaign, at: EntryContext) -> Decision | Rejected:
-    return _set_state(tables, op.campaign_id, at, ACTIVE, "resumed", "")
+    decision = _set_state(tables, op.campaign_id, at, ACTIVE, "resumed", "")
+    if isinstance(decision, Decision) and decision.records:
+        decision.records = {**decision.records, **after_repair(tables, [op.campaign_id.lower()])}
+    return decision
 
 
 def _set_state(

@@ -17,6 +17,7 @@ from ringraft.state.model import COMPLETED, LOOP_PREFIX, Done, NewItem, Rejected
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decide.control import key_lifetime
+from ringraft.state.queue.decide.failing_workers import after_repair
 from ringraft.state.queue.decide.item import cancelled
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
@@ -94,6 +95,7 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
         if known is not None and not record.has_ended:
             loop.records["campaign", known.campaign_id] = replace(known, order=order, changed_wall_ms=at.wall_ms)
     loop.record = replace(record, changes=op.changes, order=op.order, changed_wall_ms=at.wall_ms)
+    loop.forget_worker_failures()
     loop.emit("LOOP_CHANGED")
     return loop.answer("set")
 
@@ -248,7 +250,12 @@ class _Loop:
             if item.is_ready and item.spec.id not in self.items:
                 self.items[item.spec.id] = item._replace(wake_wall_ms=loops.HELD_WALL_MS)
 
+    def forget_worker_failures(self) -> None:
+        if (order := self.record.order) is not None:
+            self.records |= after_repair(self._tables, [loops.campaign_id(one) for one in (order.play, order.train)])
+
     def resume(self) -> Rejected | None:
+        self.forget_worker_failures()
         if self.record.state == PAUSED:
             self.set_state(ACTIVE, "LOOP_RESUMED")
             return None
