@@ -250,11 +250,14 @@ def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older
         cause += f"and version {good} trained the best model"
         if training.version != good:
             steps.append(f"ringraft game restore {game_name(key.partition(SEPARATOR)[0])} {good}")
+        steps.append(f"ringraft dataset exclude {training.game} --version {bad} unless you trust its self-play")
         fix = "run "
     else:
         cause += f"; version {bad} of the code trained generation {number}" if bad else ""
         fix = "look at the losses, and undo what changed then, such as a parameter; run "
     steps.append(f"ringraft model rollback {key} --to {best or 'GENERATION'}")
+    if training.loop and training.loop.state in (ACTIVE, PAUSED, FAILED):
+        steps.append(f"ringraft loop resume {training.loop.loop_id}")
     fix += ", then ".join(steps)
     return training.problem("models_collapsed", ERROR, "has collapsed", cause, fix)
 

@@ -278,6 +278,8 @@ class GameAdded(TypedDict):
     name: str
     version: int
     bundle: str
+    loops: NotRequired[list[str]]
+    """The unfinished loops, whose new items run this version."""
     warnings: list[str]
 
 

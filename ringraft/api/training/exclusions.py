@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -28,7 +29,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, exclusions
 from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
-from ringraft.state.training.pages import COUNT_MAX, Totals, items_of
+from ringraft.state.training.pages import COUNT_MAX, Totals, items_of, players_of
 from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view
 
@@ -72,6 +73,20 @@ async def count(
             found = [one.joined(rules.of_page(page, after).totals) for one, rules in zip(found, filters, strict=True)]
     older, uncounted = await older_games.count(call, dataset, *(one.selections for one in filters), wait_s=wait_s)
     return [one.joined(more) for one, more in zip(found, older, strict=True)], uncounted
+
+
+async def kept_by_version(
+    tables: Tables, dataset: DatasetRecord, rules: Sequence[Exclusion], versions: Iterable[int], first: int
+) -> Counter[int]:
+    """The games of each version that the rules do not exclude, among the listed items from position ``first`` on."""
+    found, now = Counter[int](), _filter(tables, rules)
+    wider = {version: Filter([*now.selections, Selection(version=version, first=first)]) for version in versions}
+    if wider:
+        async for page, after in _pages(tables, dataset):
+            for version in wider.keys() & {player[2] for player in players_of(page)}:
+                more, already = (one.of_page(page, after).totals.games for one in (wider[version], now))
+                found[version] += more - already
+    return +found
 
 
 async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:

@@ -31,7 +31,7 @@ from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, restoring
-from ringraft.state.training.games import versions_of, with_game
+from ringraft.state.training.games import loops_of, versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
 
@@ -72,7 +72,7 @@ async def add(call: Call) -> GameAdded:
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
     warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning)
-    return {**added, "bundle": sha256, "warnings": warnings}
+    return {**added, "bundle": sha256, "loops": loops_of(tables, game.name), "warnings": warnings}
 
 
 async def _manifest(call: Call, sha256: str) -> manifest.Manifest:

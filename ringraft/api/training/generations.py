@@ -23,8 +23,10 @@ from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR, games_of
 from ringraft.state.training.decide.rollback import WHY, roll_back
 from ringraft.state.training.exclusions import Filter, rules_of
+from ringraft.state.training.games import game_name, versions_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.training.history.generations import generation_view, rollback_line
 
@@ -77,6 +79,8 @@ async def rollback(call: Call) -> RolledBack:
         answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
         rules = rules_of(call.node.replica.machine.tables, key)
     games = await _excluded_games(call, key, rules)
+    if target is not None and not op.keeps_games:
+        warnings += await _code_warnings(call.node.replica.machine.tables, target, rules)
     return cast(RolledBack, {**answer, "excluded_games": games, "dry_run": is_dry, "warnings": warnings})
 
 
@@ -87,6 +91,23 @@ async def _excluded_games(call: Call, key: str, rules: Sequence[Exclusion]) -> i
     own = Filter([one.selection for one in rules if one.why == WHY])
     (excluded,), uncounted = await exclusions.count(call, dataset, own, wait_s=older_games.SHOW_S)
     return None if uncounted.items else excluded.games
+
+
+async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:
+    """Name the games of code that was taken back. With a gate, the last good model plays those of a bad version."""
+    versions = [one.version for one in versions_of(tables, game_name(target.key.partition(SEPARATOR)[0]))]
+    withdrawn = [one for one in versions[:-1] if one > min(versions[-1], target.game_version or versions[-1])]
+    dataset = games_of(tables, target.key)
+    if dataset.key != target.key:
+        rules = rules_of(tables, dataset.key)
+    first = target.span[1][0] if target.span and target.span[0] == dataset.born else 0
+    kept = await exclusions.kept_by_version(tables, dataset, rules, withdrawn, first)
+    return [
+        f"trainings can still get the {games:,} games of version {version} of the code, which was replaced; if its "
+        f"self-play was wrong, run ringraft dataset exclude {dataset.key.replace(SEPARATOR, ' --name ')} "
+        f"--version {version}"
+        for version, games in sorted(kept.items())
+    ]
 
 
 def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRecord) -> list[str]:

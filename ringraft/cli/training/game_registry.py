@@ -80,10 +80,13 @@ async def add(target: Target, directory: Path) -> None:
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"selfplay", "train", "match"} <= game.stages.keys()
+    hint = f"next: ringraft loop start board_type={game.name} --wait" if can_train else ""
+    if loops := added.get("loops"):
+        hint = f"the new items of {', '.join(loops)} run this version"
     render(
         {**added, "files": bundle.files, "size_bytes": bundle.size_bytes},
         printed(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})"),
-        f"next: ringraft loop start board_type={game.name} --wait" if can_train else "",
+        hint,
     )
 
 

@@ -61,6 +61,13 @@ def versions_of(tables: TrainingTables, name: str) -> tuple[GameRecord, ...]:
     return () if game is None else (*(history.kept if history else ()), game)
 
 
+def loops_of(tables: TrainingTables, name: str) -> list[str]:
+    """The ids of a game's unfinished loops, which follow its current version."""
+    return sorted(
+        one.loop_id for one in tables.loops.values() if not one.has_ended and game_name(one.class_key) == name
+    )
+
+
 def anchor_of(tables: TrainingTables, class_key: str) -> str | None:
     """The agent whose fixed rating anchors the Elo scale of a registered game."""
     game = tables.games.get(game_name(class_key))

@@ -256,6 +256,7 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
     [problem] = of_training(run.tables)
     assert problem.cause == Naming("collapsed", "since generation 3", "version 2")
     assert problem.fix == Naming("ringraft game restore toy 1", f"ringraft model rollback {KEY} --to 2")
+    assert problem.fix == Naming(f"ringraft dataset exclude {KEY} --version 2", f"ringraft loop resume {loop}")
     await run.post("/loop/cancel", id=loop)
     await run.start("endless")
     await run.until_after(3 + 2 * COLLAPSED_MIN, "selfplay")
@@ -263,6 +264,27 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
     assert problem.cause == Naming("version 2", "from generation 3 on"), "also where an earlier loop trained that"
     await run.post("/models/toy/rollback", to=2)
     assert not list(of_training(run.tables))
+
+
+@pytest.mark.parametrize("repair", ["restore", "add"])
+async def test_a_rollback_names_the_games_that_a_good_model_played_with_bad_code(run, tmp_path_factory, repair):
+    async def add(name):
+        text = (GAME % "state").replace("[train,", f"[{name},")
+        return await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp(name), text=text)))
+
+    loop = (await run.start("endless"))["id"]
+    await run.until_after(2, "selfplay")
+    assert (await add("broken"))["loops"] == [loop]
+    run.wins = False
+    await run.until_after(4, "selfplay")
+    await (add("corrected") if repair == "add" else run.post("/games/toy/restore", version=1))
+    dry = await run.post("/models/toy/rollback", to=2, dry_run=True)
+    done = await run.post("/models/toy/rollback", to=2)
+    await run.post("/datasets/toy/exclude", version=2)
+    games = (await run.get("/datasets/toy"))["excluded"]["games"]
+    assert done["excluded_games"] == 0 < games
+    assert dry["warnings"] == done["warnings"] == [Naming(f"the {games} games", f"dataset exclude {KEY} --version 2")]
+    assert (await run.post("/models/toy/rollback", to=2))["warnings"] == []
 
 
 class Link:

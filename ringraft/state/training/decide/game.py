@@ -14,7 +14,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import FaultRecord
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.training import commands as ops
-from ringraft.state.training.games import STAGE_TYPES, game_name, game_of, versions_of
+from ringraft.state.training.games import STAGE_TYPES, game_name, game_of, loops_of, versions_of
 from ringraft.state.training.records import GameHistoryRecord, GameRecord, TrainingTables
 
 GAMES_MAX = 256
@@ -77,14 +77,13 @@ def restoring(tables: TrainingTables, op: ops.RestoreGame) -> GameRestored | Rej
         known = ", ".join(map(str, sorted(versions)))
         return Rejected("not_found", f"version {op.version} of {op.name} {why}: choose one of {known}")
     replaced = tables.games[op.name].version
-    loops = (one for one in tables.loops.values() if not one.has_ended and game_name(one.class_key) == op.name)
     return {
         "status": "current" if replaced == op.version else "restored",
         "name": op.name,
         "version": op.version,
         "bundle": versions[op.version].bundle.hex(),
         "replaced": replaced,
-        "loops": sorted(one.loop_id for one in loops),
+        "loops": loops_of(tables, op.name),
         "dry_run": False,
     }
 
