@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any, Final
 
 from ringraft.base.outcomes import verdict_text
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, FAILED, PAUSED, Health, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, FAILED, PAUSED, GenerationRecord, Health, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
-from ringraft.state.training.generations import ancestry_of, generation, number_of
+from ringraft.state.training.generations import ancestry_of, generation, is_abandoned, number_of, numbers
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.verdict import RECENT_MIN, State
@@ -36,6 +36,8 @@ REJECTIONS_MIN: Final = RECENT_MIN
 COLLAPSED_MIN: Final = 5
 COLLAPSED_SCORE_MAX: Final = 0.1
 """About 380 Elo below the best model. The models of a plateau score near 0.5."""
+NEW_CODE_GENERATIONS: Final = 10
+"""Bad code may pass gates for this long, because its first windows still hold mostly good games."""
 WARM_UP_GENERATIONS: Final = 3
 """Trainings may run ahead of self-play, so this many models can be trained on nothing but games without a network.
 
@@ -239,18 +241,19 @@ def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older
     """``entries`` are from the loop's history, newest first. That holds only the newest generations."""
     tables, key, number = training.tables, training.key, entries[-1].get("number", 0)
     best = number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
-    bad, good = (one.game_version if (one := generation(tables, key, at)) else 0 for at in (number, best))
+    bad = one.game_version if (one := generation(tables, key, number)) else 0
     cause = f"every model since generation {number}{' or earlier' if may_be_older and number > best + 1 else ''} "
     cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
     steps = [f"ringraft loop pause {training.loop.loop_id}"] if training.loop and training.is_running else []
-    if bad and good and bad != good:
-        while number > best + 1 and (one := generation(tables, key, number - 1)) and one.game_version == bad:
-            number -= 1
-        cause += f"; version {bad} of the code has trained from generation {number} on, "
-        cause += f"and version {good} trained the best model"
+    if bad and (last_good := _best_before_code(tables, key, best, bad)) is not None:
+        best, good = last_good.number, last_good.game_version
+        line = _line(tables, key, number)
+        first = min((one.number for one in takewhile(lambda one: one.game_version == bad, line)), default=number)
+        cause += f"; version {bad} of the code has trained from generation {first} on, "
+        cause += f"and version {good} trained the best model before that"
         if training.version != good:
             steps.append(f"ringraft game restore {game_name(key.partition(SEPARATOR)[0])} {good}")
-        steps.append(f"ringraft dataset exclude {training.game} --version {bad} unless you trust its self-play")
+        steps.append(f"ringraft dataset exclude {training.game} --version {bad} (unless its self-play is right)")
         fix = "run "
     else:
         cause += f"; version {bad} of the code trained generation {number}" if bad else ""
@@ -260,6 +263,22 @@ def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older
         steps.append(f"ringraft loop resume {training.loop.loop_id}")
     fix += ", then ".join(steps)
     return training.problem("models_collapsed", ERROR, "has collapsed", cause, fix)
+
+
+def _line(tables: Tables, key: str, last: int) -> Iterator[GenerationRecord]:
+    """The generations up to ``last`` that are not abandoned, newest first."""
+    earlier = (one for one in reversed(numbers(tables, key)) if one <= last and not is_abandoned(tables, key, one))
+    return (tables.generations[key, one] for one in earlier)
+
+
+def _best_before_code(tables: Tables, key: str, best: int, version: int) -> GenerationRecord | None:
+    """The last best model that other code trained; None if this version had long worked before it trained ``best``."""
+    recent = islice(_line(tables, key, best), NEW_CODE_GENERATIONS + 1)
+    if (last := next((one for one in recent if one.game_version != version), None)) is None:
+        return None
+    were_best = {tables.configs[key].model, *tables.configs[key].former}
+    found = next((one for one in _line(tables, key, last.number) if one.model in were_best), None)
+    return found if found is not None and found.game_version not in (0, version) else None
 
 
 def _rejections(training: Training, count: int) -> Problem | None:

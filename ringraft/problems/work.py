@@ -33,7 +33,8 @@ def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
         newest_ms[loop.key] = max(loop.created_wall_ms, newest_ms.get(loop.key, 0))
     for name, loop in tables.loops.items():
         if loop.state == FAILED and newest_ms[loop.key] <= loop.changed_wall_ms:
-            cause, fix = f"{name} failed: {loop.why}", f"see ringraft loop status {name}"
+            cause = f"{name} failed: {loop.why}"
+            fix = f"see ringraft loop status {name}, remove the cause, and run ringraft loop resume {name}"
             severity = ERROR if wall_ms - loop.changed_wall_ms < RECENT_MS else WARNING
             page = page_of("plan", "loop", name)
             yield Problem("loop_failed", name, severity, cause, fix, page, loop.changed_wall_ms)

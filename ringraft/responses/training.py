@@ -280,6 +280,8 @@ class GameAdded(TypedDict):
     bundle: str
     loops: NotRequired[list[str]]
     """The unfinished loops, whose new items run this version."""
+    failed_loops: NotRequired[list[str]]
+    """The loops that failed in the last day, and can be resumed with this version."""
     warnings: list[str]
 
 

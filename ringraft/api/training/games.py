@@ -21,17 +21,18 @@ from ringraft.games import manifest
 from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
-from ringraft.state.records import ItemSpec
+from ringraft.state.records import FAILED, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, restoring
-from ringraft.state.training.games import loops_of, versions_of, with_game
+from ringraft.state.training.games import game_name, loops_of, versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
 
@@ -72,7 +73,9 @@ async def add(call: Call) -> GameAdded:
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
     warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning)
-    return {**added, "bundle": sha256, "loops": loops_of(tables, game.name), "warnings": warnings}
+    newest = (one.loop for one in trainings(tables) if one.loop and game_name(one.loop.class_key) == game.name)
+    loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
+    return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
 
 async def _manifest(call: Call, sha256: str) -> manifest.Manifest:

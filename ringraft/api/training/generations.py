@@ -96,7 +96,12 @@ async def _excluded_games(call: Call, key: str, rules: Sequence[Exclusion]) -> i
 async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:
     """Name the games of code that was taken back. With a gate, the last good model plays those of a bad version."""
     versions = [one.version for one in versions_of(tables, game_name(target.key.partition(SEPARATOR)[0]))]
-    withdrawn = [one for one in versions[:-1] if one > min(versions[-1], target.game_version or versions[-1])]
+    newest = generations.generation(tables, target.key, generations.newest(tables, target.key)) or target
+    withdrawn = [
+        one
+        for one in versions[:-1]
+        if one == newest.game_version or one > min(versions[-1], target.game_version or versions[-1])
+    ]
     dataset = games_of(tables, target.key)
     if dataset.key != target.key:
         rules = rules_of(tables, dataset.key)

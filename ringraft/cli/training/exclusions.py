@@ -56,7 +56,7 @@ def lines(done: Answer) -> list[str]:
     """What ``exclude`` or ``include`` changed."""
     is_excluding, would = done["status"] == "excluded", done["dry_run"]
     verb = f"would {done['status'][:-1]}" if would else done["status"]
-    left = f"{plural(done['left_games'], 'game')} can be trained on, and {done['excluded']['games']:,} are excluded"
+    left = f"{plural(done['left_games'], 'game')} can be trained on, and {done['excluded']['games']} are excluded"
     found = [f"{done['dataset']}: {verb} {games_in_files(done['changed'])}; {'then ' * would}{left}"]
     if done["file"]:
         found.append(f"the file is {done['file']}")

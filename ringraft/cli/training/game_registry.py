@@ -81,7 +81,9 @@ async def add(target: Target, directory: Path) -> None:
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"selfplay", "train", "match"} <= game.stages.keys()
     hint = f"next: ringraft loop start board_type={game.name} --wait" if can_train else ""
-    if loops := added.get("loops"):
+    if failed := added.get("failed_loops"):
+        hint = "next: " + "; ".join(f"ringraft loop resume {one}" for one in failed)
+    elif loops := added.get("loops"):
         hint = f"the new items of {', '.join(loops)} run this version"
     render(
         {**added, "files": bundle.files, "size_bytes": bundle.size_bytes},

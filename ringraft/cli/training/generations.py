@@ -97,10 +97,11 @@ def _told(done: Mapping[str, Any]) -> list[str]:
         return [f"{key} is already at generation {number}; nothing changed"]
     was = f" (was generation {left_best})" if left_best not in (None, best) else ""
     state = f"as generation {number} left it" if done["has_state"] else "empty" if done["changes_state"] else ""
+    in_all = " (with earlier rollbacks)" if any(one["last"] < number for one in done["abandoned"]) else ""
     fields = {
         "best model": f"generation {best}, {done['best_model'][:HASH_CHARS]}{was}",
         "trainer's state": state,
-        "abandoned": done["abandoned"] and f"generations {ranges_text(done['abandoned'])}",
+        "abandoned": done["abandoned"] and f"generations {ranges_text(done['abandoned'])}{in_all}",
         "excluded games": _excluded_text(done),
         "cancelled": cancelled_text(done["cancelled"]) or "nothing",
         "next model": f"generation {done['next_generation']}",

@@ -122,6 +122,17 @@ async def run(request, tmp_path):
         yield Run(api)
 
 
+@pytest.fixture
+def add(run, tmp_path_factory):
+    """Adds a version of the game whose trainer has this name."""
+
+    async def add(name):
+        text = (GAME % "state").replace("[train,", f"[{name},")
+        return await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp(name), text=text)))
+
+    return add
+
+
 def models_in(items):
     return {item["config"].get(name) for item in items for name in ("model", "candidate", "opponent")}
 
@@ -242,11 +253,10 @@ async def test_a_rollback_counts_the_games_that_it_excludes(run):
     assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("--to 4")
 
 
-async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_with_the_rollback(run, tmp_path_factory):
+async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_with_the_rollback(run, add):
     loop = (await run.start("endless"))["id"]
     await run.until_after(2, "selfplay")
-    text = (GAME % "state").replace("[train,", "[broken,")
-    await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp("broken"), text=text)))
+    await add("broken")
     run.wins = False
     training = await run.until_after(1 + COLLAPSED_MIN, "training")
     assert not list(of_training(run.tables))
@@ -267,11 +277,7 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
 
 
 @pytest.mark.parametrize("repair", ["restore", "add"])
-async def test_a_rollback_names_the_games_that_a_good_model_played_with_bad_code(run, tmp_path_factory, repair):
-    async def add(name):
-        text = (GAME % "state").replace("[train,", f"[{name},")
-        return await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp(name), text=text)))
-
+async def test_a_rollback_names_the_games_that_a_good_model_played_with_bad_code(run, add, repair):
     loop = (await run.start("endless"))["id"]
     await run.until_after(2, "selfplay")
     assert (await add("broken"))["loops"] == [loop]
@@ -285,6 +291,29 @@ async def test_a_rollback_names_the_games_that_a_good_model_played_with_bad_code
     assert done["excluded_games"] == 0 < games
     assert dry["warnings"] == done["warnings"] == [Naming(f"the {games} games", f"dataset exclude {KEY} --version 2")]
     assert (await run.post("/models/toy/rollback", to=2))["warnings"] == []
+
+
+@pytest.mark.parametrize(("best", "is_code_named"), [(3, True), (12, True), (13, False)])
+async def test_a_collapse_names_new_code_although_its_first_models_passed_the_gate(run, add, best, is_code_named):
+    await run.start("endless")
+    await run.until_after(2, "selfplay")
+    await add("broken")
+    await run.until_after(best, "selfplay")
+    run.wins = False
+    await run.until_after(best + COLLAPSED_MIN, "selfplay")
+    [problem] = of_training(run.tables)
+    assert ("game restore toy 1" in problem.fix) == ("from generation 3 on" in problem.cause) == is_code_named
+    assert f"--to {2 if is_code_named else best}," in problem.fix
+    await add("corrected")
+    assert (await run.post("/models/toy/rollback", to=best))["warnings"] == [Naming("--version 2")]
+
+
+async def test_a_new_version_names_the_failed_loop_that_it_may_repair(run, add):
+    loop = (await run.start("endless"))["id"]
+    while item := await run.until(lambda item: item["work_type"] == "training"):
+        await run.post("/work/fail", work_id=item["work_id"], token=item["lease"]["token"], error="x", retryable=False)
+    added = await add("corrected")
+    assert (added["loops"], added["failed_loops"]) == ([], [loop])
 
 
 class Link:
