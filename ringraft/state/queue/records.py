@@ -579,7 +579,7 @@ class WorkerFaultRecord(Stored):
     """When its trial begins."""
     until_wall_ms: int = 0
     """For display only."""
-    revisions: Annotated[tuple[tuple[str, int], ...], Since(8)] = ()
+    revisions: Annotated[tuple[tuple[str, bytes], ...], Since(8)] = ()
     """(id, checksum of its code and parameters) of those ``items`` that belong to a registered game."""
 
 

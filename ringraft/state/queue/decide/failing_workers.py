@@ -10,7 +10,7 @@ a campaign's failures are forgotten when its owner changes or resumes it.
 
 from __future__ import annotations
 
-import zlib
+import hashlib
 from collections.abc import Container, Iterable
 from dataclasses import replace
 from typing import Any
@@ -35,6 +35,7 @@ WORKER_FAULTS_MAX = 4096
 PAUSE_FIRST_MS, PAUSE_MS_MAX = 300_000, 3_600_000
 ERROR_CHARS_MAX = 200
 REVISIONS_SINCE = 8
+REVISION_BYTES = 4
 
 
 class Effects:
@@ -99,7 +100,7 @@ class Effects:
         self.clear((name, work_type) for name in own)
         failed_at = {name: index for name, index, _ in spec.retries.failures} if spec.retries else {}
         names = failed_at if campaign is None else [key[0] for key in tables.worker_faults if key[1] == work_type]
-        revision = _revision(done) if names else 0
+        revision = _revision(done) if names else b""
         for name in sorted(names):
             record = tables.worker_faults.get((name, work_type))
             if record is None or record.suspensions or name in own:
@@ -148,10 +149,12 @@ def _is_proven(record: WorkerFaultRecord) -> bool:
     return len(record.items) >= FAILURES_MIN and record.proofs >= PROOFS_MIN
 
 
-def _revision(item: Item) -> int:
-    """A checksum of the code and the parameters that a registered game's item runs with; 0 for any other item."""
+def _revision(item: Item) -> bytes:
+    """A checksum of the code and the parameters that a registered game's item runs with; empty for any other item."""
     new = item.spec.new
-    return 0 if new.game is None else zlib.crc32(new.game[2] + msgpack.packb(unpacked_map(new.config).get("params")))
+    if new.game is None:
+        return b""
+    return hashlib.sha256(new.game[2] + msgpack.packb(unpacked_map(new.config).get("params"))).digest()[:REVISION_BYTES]
 
 
 def after_repair(tables: QueueTables, campaigns: Container[str]) -> dict[RecordId, None]:
