@@ -72,6 +72,7 @@ def _environment(top: Path) -> dict[str, str]:
     }
     # Slurm's commands find an empty configuration in place of the machine's own.
     found |= {"TMPDIR": str(top), "PYTHONPATH": str(ROOT), "SLURM_CONF": os.devnull}
+    found.setdefault("PATH", os.defpath)
     # Two things in the user's home directory are tools: the S3 server, and the address of the package index.
     if not shutil.which("weed") and (weed := find_weed()):
         found["PATH"] += f"{os.pathsep}{Path(weed).parent}"

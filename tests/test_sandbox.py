@@ -13,7 +13,7 @@ from chaos.live import namespaces
 from chaos.live.processes import ForkServer, Nodes
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.ports import BLOCK_PORTS, free_ports
-from tests.sandbox import ROOT
+from tests.sandbox import ROOT, _environment
 
 POISON = "of-the-user"
 VARIABLES = dict.fromkeys(
@@ -136,3 +136,8 @@ def test_no_test_starts_ringraft_in_the_checkout():
         if ("cwd=ROOT" in line or "chdir(ROOT" in line) and "hatchling" not in line
     ]
     assert lines == [], "a process there reads the user's host list; PYTHONPATH already names the checkout"
+
+
+def test_the_sandbox_has_a_path_even_if_the_user_has_none(tmp_path, monkeypatch):
+    monkeypatch.delenv("PATH")
+    assert _environment(tmp_path)["PATH"].startswith(os.defpath)
