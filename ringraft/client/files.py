@@ -29,7 +29,7 @@ class Files(Subject):
         """Whether any node, or the object store, has the file."""
         if await if_found(self.where(sha256)):
             return True
-        # The leader learns of a new file only in the next round, so the nodes are asked too.
+        # The leader may not know of a new file on a worker or in the store yet, so the nodes are asked too.
         target = f"/data/file/{part(sha256)}?anywhere=true"
         for address in self.client.addresses:
             try:

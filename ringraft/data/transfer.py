@@ -47,6 +47,8 @@ RESUMES_MAX: Final = 8
 """Maximum times that a download resumes after a concurrent upload of the same file has moved the offset."""
 SEARCH_S: Final = 5.0
 """The timeout for asking all peers whether they hold a file."""
+LOCATE_S: Final = 1.5
+"""The same where every answer is awaited, so that one unresponsive peer costs the whole time."""
 
 PROBED_BYTES_MIN: Final = 16 << 10
 """The upload of a larger file begins with one byte, so that a peer that refuses it or has it costs no bandwidth."""
@@ -257,6 +259,18 @@ class Transfers:
                 task.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
         raise TransferFailed(f"no reachable node has file {sha256}")
+
+    async def locate(self, sha256: str, *, skip: Collection[str] = ()) -> dict[str, int]:
+        """Ask the peers whose ids are known and not in ``skip`` for a file. Returns its size for each that has it."""
+        sizes: dict[str, int] = {}
+
+        async def ask(peer: Peer) -> None:
+            with contextlib.suppress(*FAULTS):
+                async with asyncio.timeout(LOCATE_S):
+                    sizes[peer.label] = (await self._piece(peer, sha256, 0, 1)).file_bytes
+
+        await asyncio.gather(*(ask(peer) for peer in self._nodes() if peer.node_id and peer.node_id not in skip))
+        return sizes
 
     async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
         """Replicate a file that a user has uploaded, like ``deliver``.

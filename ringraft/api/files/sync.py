@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import SHA256
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -11,6 +13,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
 from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_ANNOUNCED_MAX
 from ringraft.data.plan import plan_view
+from ringraft.data.store import NoSuchFile
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.problems.problem import ERROR, FILE_KINDS
 from ringraft.responses.files import Announced, FileProblem, SyncPlan, SyncStatus, Whereabouts
@@ -79,16 +82,21 @@ def _is_in_quota(call: Call, source: str, size_bytes: int) -> bool:
 async def where(call: Call) -> Whereabouts:
     """Return the nodes that have a file."""
     sha256 = call.params["sha256"]
-    found = leader_replicator(call).catalog.holders(sha256)
+    size_bytes, announced = leader_replicator(call).catalog.holders(sha256) or (0, frozenset[str]())
+    sizes = dict.fromkeys(announced, size_bytes)
     store = call.node.objects
     stored_bytes = None if store is None else store.size(sha256)
-    if found is None and stored_bytes is None:
-        raise Problem("not_found", f"no node has announced the file {sha256}")
-    size_bytes, nodes = found or (stored_bytes or 0, frozenset())
+    if stored_bytes is None and len(sizes) < call.node.settings.data.copies:
+        # A node announces a new file only in its next round.
+        with suppress(NoSuchFile, OSError):
+            sizes[call.service.node_id] = await call.node.files.on_disk(call.node.files.store.size, sha256)
+        sizes |= await call.node.transfers.locate(sha256, skip=sizes)
+        if not sizes:
+            raise Problem("not_found", f"no node has announced the file {sha256}, and no reachable voter has it")
     return {
         "sha256": sha256,
-        "size_bytes": size_bytes,
-        "nodes": sorted(nodes),
+        "size_bytes": next(iter(sizes.values()), stored_bytes or 0),
+        "nodes": sorted(sizes),
         "is_in_store": stored_bytes is not None,
         "is_pinned": bytes.fromhex(sha256) in call.node.replica.machine.tables.pins,
     }
@@ -134,7 +142,8 @@ def routes() -> list[Route]:
               body_example={"node_id": "w1", "catalog": None, "is_all": True, "room_bytes": 10**9, "files": []},
               doc="Nodes announce automatically every `data.sync_s`. An announcement affects only its own node."),
         Route("GET", "/data/where/{sha256}", where, (Role.READER,), "Locate a file", "data",
-              answers=[Answer(200, "The nodes that have announced the file.", Whereabouts)],
+              answers=[Answer(200, "The nodes that have announced the file. If they are fewer than `data.copies` and "
+                                   "the object store lacks it, the voters are asked too.", Whereabouts)],
               problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": SHA256}),
         Route("GET", "/sync/plan", preview, (Role.READER,), "Preview planned file copies and removals", "data",
               answers=[Answer(200, "The planned copies and removals. They are not executed.", SyncPlan)],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -121,6 +122,32 @@ async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster
         assert headers["X-Ringraft-Served-By"] == "n2"
         assert (await api.get(f"/data/where/{name}"))[1]["nodes"] == ["n1", "n2", "n3"]
         assert (await api.get(f"/data/where/{sha256(b'no')}"))[0] == 404
+
+
+@pytest.mark.parametrize("content", [b"", b"new"])
+@pytest.mark.parametrize("announced", [[], ["n1"]])
+async def test_copies_are_located_before_they_are_announced(cluster: Cluster, tmp_path: Path, content, announced):
+    async with ApiClient(cluster.nodes["n3"]) as api:
+        for node_id, node in cluster.nodes.items():
+            name = await store_file(node.files, tmp_path, content)
+            while node_id in announced and await cluster.announcers[node_id].announce():
+                pass
+            status, found, _ = await api.get(f"/data/where/{name}")
+            assert (status, found.get("nodes"), found.get("size_bytes")) == (200, cluster.holders(name), len(content))
+
+
+async def test_a_node_that_does_not_answer_hides_no_other_copy(cluster: Cluster, tmp_path: Path) -> None:
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        peers = {"n1": cluster.peer("n1"), "n3": Peer(f"http://127.0.0.1:{silent.getsockname()[1]}", "n3")}
+        cluster.peer = peers.get
+        assert await cluster.announcers["n2"].transfers.locate(name) == {"n1": len(DATA)}
+
+
+async def test_an_address_without_an_id_is_not_listed_as_a_copy(cluster: Cluster, tmp_path: Path) -> None:
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
+    cluster.peer = {"n1": cluster.peer("n1"), "n3": Peer(cluster.nodes["n1"].url)}.get
+    assert await cluster.announcers["n2"].transfers.locate(name) == {"n1": len(DATA)}
 
 
 async def test_a_new_leader_gets_all_announcements_and_continues_replication(cluster: Cluster, tmp_path: Path) -> None:
