@@ -151,7 +151,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, dic
             # The first item of a game pays for its setup. Without a model it does not import PyTorch.
             (first,) = await completed(client, 1, work_type="selfplay", board_type=name, num_games=2)
             if model is None:
-                files = [artifact["sha256"] for artifact in first["artifacts"]]
+                files = [artifact["sha256"] for artifact in first["artifacts"] if artifact.get("data", True)]
                 (trained,) = await completed(client, 1, work_type="training", board_type=name, files=files)
                 model = trained["result"]["model"]
             begun_s = time.perf_counter()

@@ -16,6 +16,7 @@ params:
 selfplay:
   command: [sh, python.sh, worker.py, selfplay]
   warm: true  # stays running and reads one line for each item, so PyTorch is imported once
+  data: games.jsonl
   # requirements: {gpu: {count: 0.25}}
 
 # {state} carries the weights, the optimizer and the counters from each training to the next.

@@ -4,7 +4,9 @@ import argparse
 import json
 import random
 from collections.abc import Callable
+from pathlib import Path
 
+import viewer
 from board import Board
 from search import load_evaluator, search
 
@@ -33,7 +35,7 @@ def opening(rng: random.Random) -> Board:
             return board
 
 
-def play(names: list[str], games: int, simulations: int, seed: int) -> dict[str, int]:
+def play(names: list[str], games: int, simulations: int, seed: int, out: str = "") -> dict[str, int]:
     rng = random.Random(seed)
     players = [load_player(name, simulations, rng) for name in names]
     openings = [opening(rng) for _ in range((games + 1) // 2)]
@@ -50,7 +52,16 @@ def play(names: list[str], games: int, simulations: int, seed: int) -> dict[str,
                 wins[mover] += after.outcome() == -1
                 played.add((mover, *game, after))
         mover = 1 - mover
+    if out:
+        shown = rng.sample(sorted(played), min(len(played), viewer.GAMES))
+        viewer.write(Path(out), [for_viewer(*game) for game in shown])
     return {"wins": wins[0], "draws": games - sum(wins), "losses": wins[1], "distinct": len(played)}
+
+
+def for_viewer(last_mover: int, *boards: Board) -> dict:
+    is_candidate_first = last_mover == viewer.mover(boards[-2])
+    black, white = ("candidate", "opponent") if is_candidate_first else ("opponent", "candidate")
+    return viewer.describe([f"{black} (Black)", f"{white} (White)"], boards)
 
 
 def main() -> None:

@@ -4,7 +4,10 @@ import argparse
 import json
 import random
 import time
+from itertools import accumulate
+from pathlib import Path
 
+import viewer
 from board import COLUMNS, Board
 from search import load_evaluator, search
 
@@ -12,7 +15,7 @@ SAMPLED_MOVES = 10
 """The first moves are drawn in proportion to their visits, so that games differ."""
 
 
-def play(model: str, count: int, simulations: int, seed: int, out: str) -> None:
+def play(model: str, count: int, simulations: int, seed: int, out: str) -> dict:
     rng = random.Random(seed)
     evaluate = load_evaluator(model, rng)
     begun = time.perf_counter()
@@ -35,6 +38,17 @@ def play(model: str, count: int, simulations: int, seed: int, out: str) -> None:
     print(f"played {count} games in {time.perf_counter() - begun:.2f} s")
     with open(out, "w") as file:
         file.writelines(json.dumps(game) + "\n" for game in games)
+    viewer.write(Path(out).parent, [for_viewer(game) for game in games[: viewer.GAMES]])
+    stats = {
+        "first_player_wins": sum(game["outcome"] > 0 for game in games) / count,
+        "moves": sum(len(game["moves"]) for game in games) / count,
+    }
+    return {"games": count, "stats": stats}
+
+
+def for_viewer(game: dict) -> dict:
+    boards = list(accumulate(game["moves"], Board.play, initial=Board()))
+    return viewer.describe(["Black", "White"], boards, game["values"])
 
 
 def main() -> None:
@@ -45,7 +59,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--out", required=True)
     args = parser.parse_args()
-    play(args.model, args.games, args.simulations, args.seed, args.out)
+    print(json.dumps(play(args.model, args.games, args.simulations, args.seed, args.out)))
 
 
 if __name__ == "__main__":

@@ -10,8 +10,8 @@ for line in sys.stdin:
     item = json.loads(line)
     games, seed, params = item["num_games"], item["seed"], item["params"]
     if sys.argv[1] == "selfplay":
-        selfplay.play(item["model"], games, int(params["simulations"]), seed, f"{item['out']}/games.jsonl")
-        result = {"games": games}
+        result = selfplay.play(item["model"], games, int(params["simulations"]), seed, f"{item['out']}/games.jsonl")
     else:
-        result = match.play([item["candidate"], item["opponent"]], games, int(params["match_simulations"]), seed)
+        players = [item["candidate"], item["opponent"]]
+        result = match.play(players, games, int(params["match_simulations"]), seed, item["out"])
     print(json.dumps(result), flush=True)

@@ -8,6 +8,7 @@ settings+=",initGamesWithPolicy=true,policyInitAreaProp=0.06,compensateAfterPoli
 settings+=",nnModelFile0=$(net "$candidate"),nnModelFile1=$(net "$opponent")"
 
 ./katago match -config KataGo/cpp/configs/match_example.cfg -override-config "$settings" -sgf-output-dir "$out"
+.venv/bin/python viewer.py "$out" || echo "no games for the viewer" >&2
 # One game on each line.
 awk '{
     side = /PB\[candidate\]/ ? "B" : "W"

@@ -1,6 +1,7 @@
 """Reads numbers from KataGo's files and prints them as JSON. A loss that is NaN stays NaN."""
 
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -10,9 +11,25 @@ LOSSES = {"loss": "loss", "policy_loss": "p0loss", "value_loss": "vloss"}
 """KataGo's name for each. They are moving averages over about 1,000 batches, and ``loss`` sums some 25 terms."""
 
 
+def count_rows(directory: str) -> int:
+    return sum(len(np.load(path)["globalInputNC"]) for path in Path(directory).rglob("*.npz"))
+
+
 def rows(directory: str) -> None:
     """The number of training rows below a directory."""
-    print(sum(len(np.load(path)["globalInputNC"]) for path in Path(directory).rglob("*.npz")))
+    print(count_rows(directory))
+
+
+def games(directory: str) -> None:
+    """The rows of a self-play, and the means over its games. An .sgfs file has one game on each line."""
+    records = [line for path in Path(directory).rglob("*.sgfs") for line in path.read_text().splitlines()]
+    report = {"rows": count_rows(directory)}
+    if records:
+        report["stats"] = {
+            "first_player_wins": np.mean(["RE[B+" in record for record in records]),
+            "moves": np.mean([len(re.findall(r";[BW]\[", record)) for record in records]),
+        }
+    print(json.dumps(report))
 
 
 def curve(log: str) -> None:
@@ -31,4 +48,4 @@ def result(model: str, samples: str, window_rows: str) -> None:
 
 
 if __name__ == "__main__":
-    {"rows": rows, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])
+    {"rows": rows, "games": games, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])

@@ -12,5 +12,5 @@ settings+=",rootDesiredPerChildVisitsCoeff=0,rootFpuReductionMax=0.1,chosenMoveP
 # KataGo plays without a network if it finds none in -models-dir. It does not enter a link to a directory there.
 ./katago selfplay -config KataGo/cpp/configs/training/selfplay1_maxsize9.cfg -override-config "$settings" \
     -models-dir "${model:-empty}" -output-dir "$out" -max-games-total "$games"
-rows=$(.venv/bin/python report.py rows "$out")
-echo "{\"rows\": $rows}"
+.venv/bin/python viewer.py "$out" || echo "no games for the viewer" >&2
+.venv/bin/python report.py games "$out"

@@ -21,4 +21,4 @@ ln -s "$KATAGO_SOURCE" KataGo
 # The venv sees the packages of python3, so a PyTorch that is there is not installed again.
 python3 -m venv .venv
 python3 -c 'import site; print(*site.getsitepackages(), sep="\n")' >"$(echo .venv/lib/*/site-packages)/outer.pth"
-.venv/bin/python -m pip install --quiet torch psutil packaging 'numpy<2.3' # shuffle.py fails with numpy 2.3
+.venv/bin/python -m pip install --quiet torch psutil packaging sgfmill 'numpy<2.3' # shuffle.py fails with numpy 2.3

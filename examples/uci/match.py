@@ -3,6 +3,7 @@
 import argparse
 import json
 import random
+from pathlib import Path
 
 import chess
 import chess.engine
@@ -28,6 +29,7 @@ RANDOM_PLIES = 4
 VALUES = {chess.PAWN: 1, chess.KNIGHT: 3, chess.BISHOP: 3, chess.ROOK: 5, chess.QUEEN: 9, chess.KING: 100}
 PLIES_MAX = 400
 """A longer game is a draw."""
+VIEWER_GAMES = 2
 
 
 def has_loose_piece(board: chess.Board) -> bool:
@@ -63,6 +65,17 @@ def play(
     return board
 
 
+def for_viewer(record: chess.pgn.Game) -> dict:
+    """Return a game as a board for each move."""
+    board = record.board()
+    moves = [{"board": str(board).replace(" ", "").split()}]
+    for move in record.mainline_moves():
+        name = board.san_and_push(move)
+        moves.append({"board": str(board).replace(" ", "").split(), "move": name})
+    players = [f"{record.headers[side]} ({side})" for side in ("White", "Black")]
+    return {"players": players, "result": record.headers["Result"], "style": "chess", "moves": moves}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs=2, metavar="ENGINE", help="a name in engines.json")
@@ -75,6 +88,7 @@ def main() -> None:
     rng = random.Random(args.seed)
     openings = [random_opening(rng) for _ in range((args.games + 1) // 2)]
     counts, played = {"wins": 0, "draws": 0, "losses": 0}, set()
+    records = []
     with start(args.names[0]) as first, start(args.names[1]) as second, open(args.pgn, "w") as pgn:
         for number in range(args.games):
             # Each opening is played twice, with the colours swapped.
@@ -89,7 +103,10 @@ def main() -> None:
             record = chess.pgn.Game.from_board(board)
             record.headers.update(Round=str(number + 1), White=white, Black=black, Result=result)
             print(record, end="\n\n", file=pgn)
+            records.append(record)
             print(f"game {number + 1} of {args.games}: {white} against {black}, {result} after {board.ply()} plies")
+    lines = [json.dumps(for_viewer(record)) + "\n" for record in records[:VIEWER_GAMES]]
+    Path(args.pgn).with_name("games.viewer.jsonl").write_text("".join(lines))
     print(json.dumps(counts | {"distinct": len(played)}))
 
 

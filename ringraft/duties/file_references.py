@@ -126,6 +126,9 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
         yield NOTHING
     for key in list(tables.datasets):
         yield from _of_windows(tables, key, trainings.get(key, ()))
+    # No run needs a game record, so the loss of one raises no alarm.
+    for sample in list(tables.samples.values()):
+        yield _possible(_hex(file.sha256 for item in sample.items for file in item.files))
     yield from _of_records(tables)
 
 

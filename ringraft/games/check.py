@@ -15,13 +15,16 @@ from typing import Any, Final, Literal
 
 from ringraft.base import bundle
 from ringraft.base.endings import AttemptFailure
+from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
-from ringraft.games import manifest, stage, unread
+from ringraft.games import manifest, stage, unread, viewer
 from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.results import COUNTS
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.training import play_stats
+from ringraft.state.training.results import is_viewer_file
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import workdir
@@ -152,6 +155,25 @@ def _gate_warnings(game: Manifest) -> Iterator[str]:
         yield "gate has no effect, because there is no train stage; remove it"
     if not game.gate and "train" in game.stages and "match" not in game.stages:
         yield "even without a gate, a model must play one game before it becomes the best; add a match stage"
+
+
+def _viewer_warnings(path: Path) -> Iterator[str]:
+    with path.open("rb") as file:
+        fault = viewer.parse(file.read(viewer.BYTES_MAX + 1))["fault"]
+    if fault is not None:
+        yield f"the dashboard cannot show all of {path.name}: {fault}"
+
+
+def _stats_warnings(result: Mapping[str, Any]) -> Iterator[str]:
+    ignored = result.get("stats")
+    if isinstance(ignored, dict):
+        valid = play_stats.stats_of(result)
+        ignored = {name: value for name, value in ignored.items() if name not in valid}
+    if ignored:
+        yield (
+            f"{shown(ignored)} in the stats of selfplay is not plotted; report up to {play_stats.NAMES_MAX} numbers "
+            f'with names of up to {play_stats.NAME_CHARS_MAX} characters, such as {{"stats": {{"moves": 49}}}}'
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,6 +348,7 @@ class _Trial:
         result, train = self._run(name, "selfplay", config), self._game.stages.get("train")
         if result is None:
             return []
+        self._report.warnings += _stats_warnings(result)
         rows = result.get("rows")
         self._totals["total_games"] += result["games"]
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0
@@ -395,6 +418,8 @@ class _Trial:
         self._latest, self._names = [], [each.entry["name"] for each in stored.artifacts]
         for each in stored.artifacts:
             assert each.path is not None
+            if is_viewer_file(each.entry["name"]):
+                self._report.warnings += _viewer_warnings(each.path)
             if each.entry.get("data") is False:
                 continue
             if each.size_bytes == 0 and each.entry.get("packed") is None:

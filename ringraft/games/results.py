@@ -22,6 +22,7 @@ from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
 from ringraft.games import repeats
+from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
@@ -63,6 +64,9 @@ class Run:
         result = self._result(expected) or {}
         if not (files := self._files()):
             raise self._wrong("left no file in {out}", expected)
+        files = [name for name in files if name != VIEWER_FILE]
+        if not files:
+            raise self._wrong(f"left only {VIEWER_FILE} in {{out}}, which is no training data", expected)
         if data and not any(map(data_matcher(data), files)):
             what = f"left {_some(files)} in {{out}}, and selfplay.data ({', '.join(map(shown, data))}) matches nothing"
             raise self._wrong(what, "a file that matches: correct selfplay.data in game.yaml, or remove it to use all")

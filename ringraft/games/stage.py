@@ -23,6 +23,7 @@ from ringraft.games import command, manifest, unread
 from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
+from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
@@ -226,8 +227,11 @@ def _selfplay(item: _Item) -> Result:
     train = item.game.stages.get("train")
     needs_rows = train is not None and not train.warm and "total_rows" in train.placeholders
     result = run.selfplay(item.num_games, item.stage.data, needs_rows=needs_rows)
-    if item.stage.data:
-        (item.run_dir / DATA_FILE).write_text("\n".join(item.stage.data), "utf-8")
+    patterns = list(item.stage.data)
+    if (run.out / VIEWER_FILE).exists():
+        patterns = [*(patterns or ["*"]), f"!/{VIEWER_FILE}"]
+    if patterns:
+        (item.run_dir / DATA_FILE).write_text("\n".join(patterns), "utf-8")
     return result
 
 

@@ -3,6 +3,7 @@
 from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Json, Time
+from ringraft.responses.play import PlayStats
 
 
 class Rating(TypedDict):
@@ -176,6 +177,7 @@ class Progress(TypedDict):
     models: list[TrainedModel]
     baselines: list[Baseline]
     games: GamesPlayed
+    stats: list[PlayStats]
     verdict: Verdict
     ratings_age_s: int
 

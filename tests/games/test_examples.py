@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.games import check, manifest
+from ringraft.games import check, manifest, viewer
 from ringraft.worker.inherited import search_path
 from tests.breadth import by_tier
 
@@ -76,6 +76,8 @@ def test_deterministic_chess_engines_play_distinct_games_from_both_sides(tmp_pat
         moves = (tmp_path / "pgn").read_text().split("\n\n")[1::2]
         assert (result["distinct"], result["wins"], moves[::2]) == (games, result["losses"], moves[1::2])
         played += moves
+        first, _ = viewer.parse((tmp_path / "games.viewer.jsonl").read_bytes())["games"]
+        assert first["moves"][0]["board"][0] == "rnbqkbnr" and moves[0].startswith(f"1. {first['moves'][1]['move']}")
     assert len(set(played)) == games
 
 
@@ -95,6 +97,20 @@ print(json.dumps(match.play(["a", "b"], 200, 1, 0)))
 """
     varied, fixed = map(json.loads, output_of("alphazero", "-c", code).splitlines())
     assert (varied["distinct"] >= 194, varied["wins"], fixed["distinct"]) == (True, varied["losses"], 2)
+
+
+def test_the_connect_four_games_for_the_viewer_agree_with_the_results(tmp_path):
+    def shown():
+        return viewer.parse((tmp_path / "games.viewer.jsonl").read_bytes())["games"]
+
+    output = output_of("alphazero", "selfplay.py", "--games", "1", "--simulations", "8", "--out", tmp_path / "games")
+    [game] = shown()
+    stats = {"first_player_wins": game["result"] == "1-0", "moves": len(game["moves"]) - 1}
+    assert json.loads(output.splitlines()[-1])["stats"] == stats and "X" in game["moves"][1]["board"][-1]
+    code = f"import match; print(match.play(['rollouts', 'random'], 2, 100, 0, {str(tmp_path)!r})['wins'])"
+    assert int(output_of("alphazero", "-c", code)) == 2
+    winners = {game["players"][game["result"] == "0-1"] for game in shown()}
+    assert winners == {"candidate (Black)", "candidate (White)"}
 
 
 FAKE_PYTHON = """#!/bin/sh

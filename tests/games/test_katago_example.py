@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from ringraft.games import viewer
 from ringraft.worker.inherited import search_path
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "katago"
@@ -26,6 +27,8 @@ mkdir -p "$models" "$out/net/tdata"
 cat /dev/null $(find -H "$models" -name '*.bin.gz') > "$out/network"
 cp games.npz "$out/net/tdata/a.npz"
 cp games.npz "$out/net/tdata/b.npz"
+echo "(;SZ[2]PB[n]PW[n]RE[B+4];B[ba];W[aa]C[0.25 0.75 0.00 -1.5];B[ab];W[])" > "$out/net/1.sgfs"
+echo "(;SZ[2]PB[n]PW[n]RE[0];B[];W[])" >> "$out/net/1.sgfs"
 """
 
 MATCH = """#!/bin/sh
@@ -106,8 +109,24 @@ def test_selfplay_plays_with_the_model_that_it_is_given(game, weights):
     put(game / "katago", SELFPLAY)
     put(game / "given/net/model.bin.gz", weights)
     np.savez(game / "games.npz", globalInputNC=np.zeros((7, 1)))
-    assert result(game, "selfplay.sh", weights and game / "given/net", 2, 1, "out", 5, 8, 1) == {"rows": 14}
+    reported = result(game, "selfplay.sh", weights and game / "given/net", 2, 1, "out", 5, 8, 1)
+    assert reported == {"rows": 14, "stats": {"first_player_wins": 0.5, "moves": 3}}
     assert (game / "out/network").read_text() == weights
+
+
+def test_the_viewer_gets_boards_with_captures_and_values_for_black(game):
+    sgfmill = pytest.importorskip("sgfmill")
+    (game / "sgfmill").symlink_to(Path(sgfmill.__file__).parent)
+    put(game / "katago", SELFPLAY)
+    np.savez(game / "games.npz", globalInputNC=np.zeros((7, 1)))
+    result(game, "selfplay.sh", "", 2, 1, "out", 5, 8, 1)
+    won, drawn = viewer.parse((game / "out/games.viewer.jsonl").read_bytes())["games"]
+    assert (won["result"], drawn["result"]) == ("B+4", "Draw")
+    assert won["moves"][2:] == [
+        {"board": ["OX", ".."], "move": "W A2", "value": 0.5},
+        {"board": [".X", "X."], "move": "B A1"},
+        {"board": [".X", "X."], "move": "W pass"},
+    ]
 
 
 def test_a_match_is_counted_from_the_candidate_s_side(game):

@@ -21,6 +21,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history import overview
 from ringraft.training.history.lines import MODELS_MAX, Line, read_lines, verdict_of
+from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import games_by_minute, last_activity
 from ringraft.training.history.results import WAITED_AGENTS_MAX
 
@@ -66,7 +67,10 @@ async def progress(call: Call) -> Progress:
     line = await line_of(call, key)
     played = await node.archive.read(lambda connection: games_by_minute(connection, key, since_ms))
     verdict = await asyncio.to_thread(verdict_of, line)
-    return overview.progress_view(node.replica.machine.tables, key, line, verdict, played, now_ms)
+    tables = node.replica.machine.tables
+    numbers = [row["generation"] for row in line.rows]
+    stats = await read_stats(tables, key, [0, *numbers] if len(numbers) < MODELS_MAX else numbers)
+    return overview.progress_view(tables, key, line, verdict, played, stats, now_ms)
 
 
 async def generation(call: Call) -> NamedModel:
@@ -99,7 +103,8 @@ def routes() -> list[Route]:
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
                   "rests on games that decided a promotion. `verdict` says whether the models that are not abandoned "
                   "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, and `recent_gain` "
-                  "over `since_generation`, with 95 % intervals from rating games alone. `games` counts self-play. "
+                  "over `since_generation`, with 95 % intervals from rating games alone. `games` counts self-play, "
+                  "and `stats` has the means of its results' `stats` for each generation that played. "
                   + AGE_DOC,
               query={"config": Field(NAME, variants.WHAT, required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),

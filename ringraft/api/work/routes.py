@@ -124,7 +124,8 @@ async def no_item(call: Call, work_id: str, where: str = "") -> Problem:
     if folded_ms is not None:
         detail += (
             f"; its loop's self-play and match items that completed until {rfc3339(folded_ms)} were folded into "
-            "totals (archive.fold_after_s); their games and ratings are kept"
+            "totals (archive.fold_after_s); their games and ratings are kept, and 'ringraft model games GAME@N' has "
+            "a sample of each generation's records"
         )
     if pruned_ms is not None:
         detail += f"; items that finished until {rfc3339(pruned_ms)} were deleted (archive.retention_s)"

@@ -12,6 +12,7 @@ params:
 selfplay:
   command: [python3, nim.py, selfplay, --model, "{model}", --games, "{num_games}", --seed, "{seed}",
             --explore, "{params.explore}", --out, "{out}/games.jsonl"]
+  data: ["*", "!games.viewer.jsonl"]   # what trainings get; that file has a game for the dashboard
   # requirements: {gpu: {count: 0.25}}   # a stage that asks for no GPU sees none
 
 # Learns from the files of selfplay and writes one file to {out}: the model.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import random
+import textwrap
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -62,11 +63,26 @@ def play_match(
     return {"wins": wins, "draws": 0, "losses": games - wins, "distinct": len(played)}
 
 
+def for_viewer(piles: list[int], value: Callable[[int], float]) -> dict[str, Any]:
+    """A game as the dashboard shows it: each board as rows of characters, with its value for the first player."""
+    moves = []
+    for number, pile in enumerate(piles):
+        stones = ("X" * pile).ljust(LARGEST_PILE, ".")
+        moves.append({"board": textwrap.wrap(stones, 10), "value": value(pile) * (-1) ** number})
+    return {"players": ["First", "Second"], "result": "0-1" if len(piles) % 2 else "1-0", "moves": moves}
+
+
 def selfplay(args: argparse.Namespace) -> None:
     player, rng = load_player(args.model), random.Random(args.seed)
     games = [play([player, player], opening(rng), rng, args.explore) for _ in range(args.games)]
     args.out.write_text("".join(json.dumps(piles) + "\n" for piles in games))
+    args.out.with_name("games.viewer.jsonl").write_text(json.dumps(for_viewer(games[0], player)) + "\n")
     print(f"played {len(games)} games")
+    stats = {
+        "first_player_wins": sum(len(piles) % 2 == 0 for piles in games) / len(games),
+        "moves": sum(len(piles) - 1 for piles in games) / len(games),
+    }
+    print(json.dumps({"stats": stats}))
 
 
 def train(args: argparse.Namespace) -> None:

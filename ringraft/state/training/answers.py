@@ -17,7 +17,7 @@ from ringraft.state.training import runs
 from ringraft.state.training.campaigns import CampaignItemFactory, could_create_campaign_item
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
-from ringraft.state.training.decide import cost, exclusion, health
+from ringraft.state.training.decide import cost, exclusion, health, play
 from ringraft.state.training.games import (
     game_name,
     game_of,
@@ -84,7 +84,9 @@ class Answers(TrainingTables):
 
     def sequel_of(self, item: Item, op: Complete) -> Completion | None:
         new = item.spec.new
-        return Completion(self, item, op) if new.work_type in TRAINING_TYPES or new.game or op.trainer_state else None
+        if new.work_type in TRAINING_TYPES or new.game or op.trainer_state:
+            return Completion(self, item, op)
+        return Completion(self, item, op) if new.class_key and play.is_match(self, item) else None
 
     def after_failure(self, item: Item, error: str, at: EntryContext) -> Mapping[RecordId, Any]:
         return {**health.after_failure(self, item, error, at), **exclusion.after_failure(self, item)}

@@ -20,7 +20,7 @@ from ringraft.state.queue.questions import SequelChanges
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import loops
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of
-from ringraft.state.training.decide import generation, health
+from ringraft.state.training.decide import generation, health, play
 from ringraft.state.training.decide.dataset import with_played, with_trainer_state
 from ringraft.state.training.decide.file import TRAINING, model_of, with_directory_model, with_model
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE, promoted, with_games
@@ -65,7 +65,7 @@ class Completion:
         state = with_trainer_state(tables, item, op, at)
         if isinstance(state, Rejected):
             return state
-        records: dict[RecordId, Any] = {**with_games(tables, item, end)}
+        records: dict[RecordId, Any] = {**with_games(tables, item, end), **play.with_match(tables, item, end)}
         if tables.version >= DATASETS_SINCE:
             records |= with_played(tables, item, end, at) | state
             records |= health.after_completion(tables, records, item, end)

@@ -631,6 +631,45 @@ class GenerationRecord(Stored):
     """As in ``NewItem``."""
 
 
+@stored("play_stats", key=lambda one: (one.key, one.generation), since=9)
+class PlayStatsRecord(Stored):
+    """The sums of the ``stats`` in a generation's self-play results. Generation 0 has the games without a model."""
+
+    key: str
+    generation: int
+    names: tuple[str, ...] = ()
+    parts: bytes = b""
+    """The packed list of each ``play_stats.Part``."""
+
+
+@record
+class SampledFile:
+    name: str
+    sha256: bytes
+    size_bytes: int
+
+
+@record
+class SampledItem:
+    """The game records of one self-play or match item."""
+
+    work_id: str
+    work_type: str
+    node_id: str
+    opponent: str
+    """Empty for self-play."""
+    files: tuple[SampledFile, ...]
+
+
+@stored("sample", key=lambda one: (one.key, one.generation), since=9)
+class SampleRecord(Stored):
+    """Some of a generation's game records. These files are protected from garbage collection."""
+
+    key: str
+    generation: int
+    items: tuple[SampledItem, ...]
+
+
 @record
 class Rollback:
     """One ``model rollback``."""
@@ -712,6 +751,8 @@ class TrainingTables(ScheduleTables):
     lineages: dict[str, LineageRecord]
     ancestries: dict[str, AncestryRecord]
     generations: dict[tuple[str, int], GenerationRecord]
+    play_stats: dict[tuple[str, int], PlayStatsRecord]
+    samples: dict[tuple[str, int], SampleRecord]
     pins: dict[bytes, PinRecord]
     datasets: dict[str, DatasetRecord]
     game_pages: dict[tuple[str, int], GamesPageRecord]

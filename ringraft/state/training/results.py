@@ -27,19 +27,25 @@ SUSPECT = "it may have failed on {name}, the file {sha256} of its window"
 """A worker adds this to the error of a training that named one of its files of games, or whose file is damaged."""
 _SUSPECT = re.compile(SUSPECT.format(name=r"(?P<name>[^/\n]{1,255}?)", sha256="(?P<sha256>[0-9a-f]{64})"))
 _WINDOW_PATH = re.compile(r"/\d+-(?P<sha256>[0-9a-f]{64})-\d+/(?:\d+/)?(?P<name>[^/\s'\":,;)]{1,255})")
+VIEWER_FILE = "games.viewer.jsonl"
+"""The artifact with games for the dashboard's viewer. It is never training data."""
 
 Model = TypeVar("Model", bound=str | bytes)
 
 
-def _stored(artifacts: Any) -> list[tuple[Mapping[str, Any], bytes]]:
+def stored_artifacts(artifacts: Any) -> list[tuple[Mapping[str, Any], bytes]]:
     listed = [each for each in artifacts if isinstance(each, Mapping)] if isinstance(artifacts, list) else []
     return [(each, digest) for each in listed if (digest := sha256_of(each.get("sha256"))) is not None]
+
+
+def is_viewer_file(name: str) -> bool:
+    return name.rpartition("/")[2] == VIEWER_FILE
 
 
 def game_files(result: Any, artifacts: Any) -> list[bytes]:
     """The game files of a self-play item: the result's ``sha256``, or else all of its artifacts."""
     named = sha256_of(result.get("sha256")) if isinstance(result, Mapping) else None
-    return [named] if named is not None else list(dict.fromkeys(digest for _, digest in _stored(artifacts)))
+    return [named] if named is not None else list(dict.fromkeys(digest for _, digest in stored_artifacts(artifacts)))
 
 
 def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
@@ -47,8 +53,10 @@ def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
 
     They are its ``game_files``, without artifacts that are marked ``"data": false``. An unknown size is 0.
     """
-    data = [each for each, _ in _stored(artifacts) if each.get("data") is not False]
-    sizes = {digest: size for each, digest in _stored(data) if type(size := each.get("bytes")) is int and size > 0}
+    data = [each for each, _ in stored_artifacts(artifacts) if each.get("data") is not False]
+    sizes = {
+        digest: size for each, digest in stored_artifacts(data) if type(size := each.get("bytes")) is int and size > 0
+    }
     return [(digest, sizes.get(digest, 0)) for digest in game_files(result, data)]
 
 
@@ -79,7 +87,7 @@ def is_directory_model(result: Any) -> bool:
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
     """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
     given = result.get("model") if isinstance(result, Mapping) else None
-    stored = _stored(artifacts)
+    stored = stored_artifacts(artifacts)
     if given is None:
         return stored[0][1] if len(stored) == 1 else None
     by_name = (digest for each, digest in stored if given in (each.get("name"), each.get("path")))

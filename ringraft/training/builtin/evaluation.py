@@ -20,6 +20,7 @@ from ringraft.games import repeats
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.results import winners_share
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
 from ringraft.training.builtin.boards import board_of
 from ringraft.training.builtin.network import load_for
@@ -44,6 +45,7 @@ class Played:
     length: int
     fingerprint: int
     """A hash of the position after the opening and of all later moves, valid in this process."""
+    history: list[int]
 
 
 class Table:
@@ -52,14 +54,14 @@ class Table:
     def __init__(self, task: Task, agents: Iterable[str]) -> None:
         self._config = task.config
         self.board = board_of(task.config)
-        self._game = load_game(self.board)
+        self.game = load_game(self.board)
         models = {agent.partition("@")[0] for agent in agents if not agent.startswith(("random", "mcts-"))}
-        self._networks = {model: load_for(self.board, task.file(model)) for model in sorted(models)}
+        self.networks = {model: load_for(self.board, task.file(model)) for model in sorted(models)}
 
     def play(self, seats: Sequence[str], seed: int, opening_seed: int) -> Played:
         """Play one game between the agents in ``seats``."""
         bots = [self._bot(agent, derived_seed(seed, seat)) for seat, agent in enumerate(seats)]
-        return finish(self._game, bots, random.Random(opening_seed), self._config.get("opening_moves"))
+        return finish(self.game, bots, random.Random(opening_seed), self._config.get("opening_moves"))
 
     def _bot(self, agent: str, seed: int) -> Any:
         """Create the player ``random``, ``mcts-64``, ``MODEL`` or ``MODEL@SIMULATIONS``."""
@@ -67,10 +69,10 @@ class Table:
         if agent == "random":
             return RandomPlayer(seed)
         if agent.startswith("mcts-"):
-            return search_by_rollouts(self._game, int(agent.removeprefix("mcts-")), uct_c, seed)
+            return search_by_rollouts(self.game, int(agent.removeprefix("mcts-")), uct_c, seed)
         model, _, own = agent.partition("@")
         simulations = int(own or self._config.get("simulations", SIMULATIONS))
-        return search_by_network(self._game, self._networks[model], simulations, uct_c, seed)
+        return search_by_network(self.game, self.networks[model], simulations, uct_c, seed)
 
 
 def run(task: Task) -> Outcome:
@@ -81,6 +83,7 @@ def run(task: Task) -> Outcome:
     seed = task.config.get("seed", derived_seed(task.work_id, "evaluation", bits=53))
     tally, moves, errors = Tally(), 0, []
     distinct: set[tuple[int, int]] = set()
+    artifacts: list[dict[str, Any]] = []
     reported_s = time.monotonic()
     for index in range(games):
         number = task.config.get("first_game", 0) + index
@@ -92,6 +95,9 @@ def run(task: Task) -> Outcome:
             errors.append(f"game {number}: {fault}")
             print(errors[-1])
             continue
+        if table.networks and not artifacts:
+            roles = ["candidate" if seat == own_seat else "opponent" for seat in range(players)]
+            artifacts.append(viewer.write(task, table.game, roles, played.history))
         won = {-1: 0, own_seat: 1}.get(winner(played.returns), -1)
         print(f"game {index + 1} of {games}: {OUTCOME_NAMES[won]} after {played.length} moves")
         tally += Tally(won > 0, won == 0, won < 0)
@@ -119,7 +125,8 @@ def run(task: Task) -> Outcome:
             "first_error": errors[0] if errors else None,
             "mean_length": round(moves / tally.games, 2),
             "seed": seed,
-        }
+        },
+        tuple(artifacts),
     )
 
 
@@ -155,7 +162,7 @@ def finish(game: Any, bots: Sequence[Any], draws: random.Random, opening_moves: 
         else:
             state.apply_action(bots[state.current_player()].step(state))
             moves += 1
-    return Played(list(state.returns()), moves, hash((position, *state.history()[known:])))
+    return Played(list(state.returns()), moves, hash((position, *state.history()[known:])), state.history())
 
 
 def _play_opening(state: Any, draws: random.Random, wanted: int | None) -> int:

@@ -19,6 +19,7 @@ import numpy.typing as npt
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import load_game, return_scale, search_by_network, search_by_rollouts
 from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.network import Network, load_for
@@ -108,7 +109,11 @@ def run(task: Task) -> Outcome:
     path = directory / f"{task.work_id}.npz"
     write(path, record.arrays(return_scale(game)))
     stored = artifact(path)
-    return Outcome(result(plan, record, stored), (stored,))
+    artifacts = [stored]
+    if network is not None:
+        players = [f"Player {seat + 1}" for seat in range(plan.board.players)]
+        artifacts.append(viewer.write(task, game, players, record.history[0]))
+    return Outcome(result(plan, record, stored), tuple(artifacts))
 
 
 def play(game: Any, plan: Plan, number: int, record: Record, network: Network | None = None) -> None:
@@ -194,6 +199,7 @@ def write(path: Path, arrays: Mapping[str, npt.NDArray[Any]]) -> None:
 def result(plan: Plan, record: Record, stored: Mapping[str, Any]) -> dict[str, Any]:
     """Build the item's result. ``winners`` has each game's winning player, or -1 for a draw."""
     listed = sum(map(len, record.history)) <= RESULT_MOVES_MAX
+    winners = [winner(returns) for returns in record.returns]
     return {
         "board_type": plan.board.name,
         "num_players": plan.board.players,
@@ -204,8 +210,9 @@ def result(plan: Plan, record: Record, stored: Mapping[str, Any]) -> dict[str, A
         "simulations": plan.simulations,
         "seed": plan.seed,
         "moves": record.history if listed else None,
-        "winners": [winner(returns) for returns in record.returns],
+        "winners": winners,
         "lengths": [len(actions) for actions in record.history],
+        "stats": {"first_player_wins": winners.count(0) / plan.num_games, "moves": len(record.action) / plan.num_games},
         "seeds": record.seeds,
         "file": stored["path"],
         "sha256": stored["sha256"],

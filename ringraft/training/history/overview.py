@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any, cast
 
+from ringraft.responses.play import PlayStats
 from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, TrainedModel, Verdict
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
@@ -36,7 +37,13 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
 
 
 def progress_view(
-    tables: Tables, key: str, line: Line, verdict: Verdict, games_by_minute: Mapping[int, int], now_ms: int
+    tables: Tables,
+    key: str,
+    line: Line,
+    verdict: Verdict,
+    games_by_minute: Mapping[int, int],
+    stats: list[PlayStats],
+    now_ms: int,
 ) -> Progress:
     record = tables.configs.get(key)
     baselines = [rating for rating in line.ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
@@ -50,6 +57,7 @@ def progress_view(
         "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
         "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
         "games": _games(games_by_minute, now_ms),
+        "stats": stats,
     }
 
 

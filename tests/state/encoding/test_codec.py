@@ -500,6 +500,20 @@ def test_snapshot_and_archived_items_since_version_7_are_read_and_written(versio
     assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
 
 
+def play_with_records(machine: StateMachine) -> None:
+    index = machine.index + 1
+    result = {"games": 1, "sha256": "ab" * 32, "stats": {"moves": 49}}
+    artifacts = [{"name": "games.sgf", "sha256": "cd" * 32, "bytes": 1}]
+    log = (
+        ops.Add(NewItem("selfplay", b"\x80", work_id="recorded", class_key="recorded_2p", priority=100)),
+        ops.Claim("recorder", ("selfplay",), 4, None, None),
+    )
+    machine.apply(index, Entry(machine.log_ms, machine.wall_ms, machine.epoch, tuple(map(Command, log))))
+    token = machine.item("recorded")["lease"]["token"]
+    complete = ops.Complete("recorded", token, msgpack.packb(result), msgpack.packb(artifacts))
+    machine.apply(index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(complete),)))
+
+
 def play_with_a_copy(machine: StateMachine) -> None:
     """The cancel at the end leaves deferred work, of which every entry does some."""
     index = machine.index + 1
@@ -521,6 +535,7 @@ def play_with_a_copy(machine: StateMachine) -> None:
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(COMMAND_VERSION)
+    play_with_records(machine)
     play_with_a_copy(machine)
     tables = machine.tables
     assert tables.pools["cheap"].ended

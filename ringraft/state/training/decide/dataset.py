@@ -27,6 +27,7 @@ from ringraft.state.training.datasets import (
     source_of,
     trainers_on,
 )
+from ringraft.state.training.decide import play
 from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
@@ -71,7 +72,7 @@ def with_played(tables: TrainingTables, item: Item, end: End, at: EntryContext) 
         tuple((sha256, min(size, COUNT_MAX)) for sha256, size in files),
         _origin(tables, item) if tables.version >= ORIGINS_SINCE else UNKNOWN,
     )
-    return _appended(tables, dataset, (one,))
+    return _appended(tables, dataset, (one,)) | play.with_selfplay(tables, dataset, one, item, end)
 
 
 def _origin(tables: TrainingTables, item: Item) -> Origin:
@@ -287,10 +288,14 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
     if dataset.opened:
         records = with_closed(dataset, dataset.opened[0][0])
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
+    of_play = play.without_oldest(tables, op.key, DELETED_PAGES_MAX)
+    if len(of_play) >= DELETED_PAGES_MAX:
+        return Decision(Done({"status": "deleting", "dataset": op.key}), records=of_play)
     first_page = min(dataset.end_page, dataset.first_page + DELETED_PAGES_MAX)
     records = {("games_page", (op.key, number)): None for number in range(dataset.first_page, first_page)}
     first_volume = min(dataset.end_volume, dataset.first_volume + DELETED_PAGES_MAX)
     records |= {("volume", (op.key, number)): None for number in range(dataset.first_volume, first_volume)}
+    records |= of_play
     if first_page < dataset.end_page or first_volume < dataset.end_volume:
         records["dataset", op.key] = replace(dataset, first_page=first_page, first_volume=first_volume)
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)

@@ -14,6 +14,7 @@ from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
 from ringraft.state.training.datasets import SEPARATOR, Totals, key_of
+from ringraft.state.training.decide import play
 from ringraft.state.training.games import TRAINING, game_name
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.state.training.records import AncestryRecord, DatasetRecord, GenerationRecord, Mixing, TrainingTables
@@ -56,6 +57,7 @@ class Ledger:
         """Record a generation whose number is above all others. If it has a state, that is the trainer's now."""
         self._added[new.model] = new.number
         self._records["generation", (self._key, new.number)] = new
+        self._records |= play.thin_out(self._tables, self._key, new.number)
         self.ancestry = replace(self.ancestry, newest=new.number)
         if new.state:
             serial = self.ancestry.states + 1
@@ -104,7 +106,11 @@ class Ledger:
         key, numbers = max(tables.indexes.generations.items(), key=lambda pair: (len(pair[1]), pair[0]))
         kept = generations.kept(tables, key)
         oldest = [number for number in numbers[: excess + len(kept)] if number not in kept]
-        return {("generation", (key, number)): None for number in oldest[:excess]}
+        records: Records = {}
+        for number in oldest[:excess]:
+            records["generation", (key, number)] = None
+            records |= play.without_generation(tables, key, number)
+        return records
 
 
 def with_trained(

@@ -1,0 +1,52 @@
+"""How generations played: statistics, game records, and games for the viewer."""
+
+from typing import Literal, NotRequired, TypedDict
+
+
+class PlayStats(TypedDict):
+    generation: int
+    """0 for the games without a model."""
+    games: int
+    means: dict[str, float]
+
+
+class RecordFile(TypedDict):
+    name: str
+    sha256: str
+    bytes: int
+    is_viewable: bool
+
+
+class SampledItem(TypedDict):
+    generation: int
+    work_id: str
+    stage: Literal["selfplay", "match"]
+    node: str
+    opponent: str | None
+    opponent_generation: int | None
+    artifacts: list[RecordFile]
+
+
+class GameRecords(TypedDict):
+    config: str
+    items: list[SampledItem]
+    next: int | None
+
+
+class ViewerMove(TypedDict):
+    board: list[str]
+    move: NotRequired[str | None]
+    value: NotRequired[float | None]
+
+
+class ViewerGame(TypedDict):
+    players: list[str]
+    result: str
+    style: NotRequired[Literal["cells", "go", "chess", "text"]]
+    moves: list[ViewerMove]
+
+
+class ViewerFile(TypedDict):
+    games: list[ViewerGame]
+    fault: str | None
+    """Why the rest of the file is left out."""
