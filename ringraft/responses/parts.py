@@ -58,3 +58,27 @@ class Store(TypedDict):
     keeps_versions: bool
     unmoved: int
     last_backup: StoredBackup | None
+
+
+class SettingChange(TypedDict):
+    name: str
+    """A field of a loop, or a parameter such as `params.visits`."""
+    old: Any
+    new: Any
+    """Null stands for ringraft's default."""
+
+
+class VersionChange(TypedDict):
+    old: int
+    new: int
+
+
+class RunChange(TypedDict):
+    at: Time
+    generation: int
+    """The first that was trained with it, or that will be."""
+    by: str
+    loop: str | None
+    settings: list[SettingChange]
+    version: VersionChange | None
+    text: str

@@ -158,7 +158,7 @@ class Loops(plans.Plans):
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             await branches.set_source(call, record.key, name, config)
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
-        op = ChangeLoop(name, msgpack.packb(changes), record.changes, order)
+        op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name)
         changed: LoopChanged = await commit(call, call.command(verb, op), verb)
         return {**changed, "warnings": self._warnings(call, config)}
 

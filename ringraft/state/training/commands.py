@@ -116,6 +116,7 @@ class ChangeLoop(Op):
     basis: bytes = b""
     """The changes before this one, so that none is lost."""
     order: EndlessOrder | None = None
+    by: Annotated[str, Since(9, is_hint=True)] = ""
 
 
 @command("take_step", since=9)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated, Any, NamedTuple
 
+from ringraft.state.cluster.records import ClusterTables
 from ringraft.state.model import NO_TRAFFIC, Purpose, Since, Span, Stored, Sums, Traffic, WindowSize, record, stored
 from ringraft.state.queue.records import ACTIVE, PAUSED
 from ringraft.state.schedules.records import ScheduleTables
@@ -172,7 +173,7 @@ class LoopRecord(Stored):
     class_key: str
     experiment: str
     settings: bytes
-    """The packed settings that it was started with. The state machine does not read them, nor ``changes``."""
+    """The packed settings that it was started with. The state machine reads them only to record what changes."""
     created_wall_ms: int
     changed_wall_ms: int
     by: str = ""
@@ -685,6 +686,31 @@ class Rollback:
 
 
 @record
+class RunChange:
+    """One change of a run's settings or code."""
+
+    wall_ms: int
+    by: str
+    loop_id: str
+    settings: bytes
+    """The packed list of each ``changes.Difference``."""
+    versions: tuple[int, int] | None = None
+    """The game's old and new version."""
+    newest: int = 0
+    """The highest generation at the time."""
+    trainings: tuple[str, ...] = ()
+    """The trainings that were unfinished, which it came too late for."""
+
+
+@stored("run_changes", key=lambda one: one.key, since=9)
+class RunChangesRecord(Stored):
+    """The newest changes of a variant or an experiment, oldest first. ``training.changes`` reads them."""
+
+    key: str
+    changes: tuple[RunChange, ...]
+
+
+@record
 class Mixing:
     """The newest training that put a foreign or an empty trainer's state into a run."""
 
@@ -744,7 +770,7 @@ class Offers(NamedTuple):
     """All offered games, without the OpenSpiel prefix."""
 
 
-class TrainingTables(ScheduleTables):
+class TrainingTables(ScheduleTables, ClusterTables):
     games: dict[str, GameRecord]
     game_histories: dict[str, GameHistoryRecord]
     configs: dict[str, ConfigRecord]
@@ -766,6 +792,7 @@ class TrainingTables(ScheduleTables):
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]
+    run_changes: dict[str, RunChangesRecord]
     loop_usage: dict[str, UsageRecord]
     costs: dict[str, CostRecord]
     meters: dict[str, MeterRecord]

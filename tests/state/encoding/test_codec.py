@@ -483,6 +483,7 @@ def every_record_since_7(version: int) -> StateMachine:
     batch = tuple(map(Command, (*noticed, *rented, *((*LOG_SINCE_8, *sealed) if version >= 8 else ()))))
     if version >= 9:
         batch += (Command(ops.SetStoreFolder(0, "a-b", "a-c", ("0f",), "a-b")),)
+        batch += (Command(ops.ChangeLoop("loop-1", msgpack.packb({"num_games": 5}), b"", ENDLESS)),)
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, batch))
     return machine
 

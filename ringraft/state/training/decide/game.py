@@ -14,6 +14,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import FaultRecord
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.training import commands as ops
+from ringraft.state.training.decide.change import with_version
 from ringraft.state.training.games import STAGE_TYPES, game_name, game_of, loops_of, versions_of
 from ringraft.state.training.records import GameHistoryRecord, GameRecord, TrainingTables
 
@@ -42,7 +43,7 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),
         events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
-        records={**_as_current(tables, record, at), **faults},
+        records={**_as_current(tables, record, at), **faults, **with_version(tables, op.name, version, op.by, at)},
         key_lifetime=key_lifetime(tables, at),
     )
 
@@ -97,11 +98,12 @@ def restore(tables: TrainingTables, op: ops.RestoreGame, at: EntryContext) -> De
         return Decision(Done(dict(answer)), key_lifetime=key_lifetime(tables, at))
     record = next(one for one in versions_of(tables, op.name) if one.version == op.version)
     faults, lifted = after_new_version(tables, op.name)
+    current = _as_current(tables, replace(record, restored_wall_ms=at.wall_ms), at)
     data = {"name": op.name, "version": op.version, "replaced": answer["replaced"], "by": op.by}
     return Decision(
         Done(dict(answer)),
         events=[("GAME_RESTORED", data), *lifted],
-        records={**_as_current(tables, replace(record, restored_wall_ms=at.wall_ms), at), **faults},
+        records={**current, **faults, **with_version(tables, op.name, op.version, op.by, at)},
         key_lifetime=key_lifetime(tables, at),
     )
 

@@ -21,10 +21,11 @@ from ringraft.state.queue.decide.item import cancelled, item_event_data, place
 from ringraft.state.queue.decide.retries import avoiding, with_retries
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
+from ringraft.state.training import changes, generations, loops
 from ringraft.state.training import commands as ops
-from ringraft.state.training import generations, loops
 from ringraft.state.training.datasets import COUNT_MAX, key_of
 from ringraft.state.training.decide import campaign
+from ringraft.state.training.decide.change import differences, with_new_loop, with_settings
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 from ringraft.state.training.games import with_game
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, LoopRecord, TrainingTables, UsageRecord
@@ -90,7 +91,12 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
             loop.records["campaign", known.campaign_id] = replace(known, order=order, changed_wall_ms=at.wall_ms)
     loop.record = replace(record, changes=op.changes, order=op.order, changed_wall_ms=at.wall_ms)
     loop.forget_worker_failures()
-    loop.emit("LOOP_CHANGED")
+    if tables.version < changes.CHANGES_SINCE:
+        loop.emit("LOOP_CHANGED")
+        return loop.answer("set")
+    found = differences(tables, record, changes.given_settings(loop.record))
+    loop.records |= with_settings(tables, record, found, op.by, at)
+    loop.emit("LOOP_CHANGED", settings=[one.view() for one in found], text=changes.text_of(found), by=op.by)
     return loop.answer("set")
 
 
@@ -127,6 +133,7 @@ class LoopChanges:
             if not ended:
                 return None
             loop.records["loop", min(ended)[1]] = loop.records["usage", min(ended)[1]] = None
+        loop.records |= with_new_loop(tables, record, at)
         loop.emit("LOOP_STARTED")
         return loop
 

@@ -1,0 +1,97 @@
+"""Adds to the record of a run's changes, in the entry that changes its settings or its code."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import msgpack
+
+from ringraft.state.cluster.decide import audit
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decision import EntryContext, RecordId
+from ringraft.state.training import generations
+from ringraft.state.training.changes import CHANGES_SINCE, Difference, changes_of, given_settings, named_params, text_of
+from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import TRAINING, game_name
+from ringraft.state.training.records import LoopRecord, RunChange, RunChangesRecord, TrainingTables
+from ringraft.state.training.trainers import in_flight
+
+CHANGES_MAX = 100
+CHANGES_BYTES_MAX = 32_768
+"""Of a run's old and new values. The oldest changes make room, but the newest always stays."""
+RUNS_MAX = 512
+"""The most runs with a record. The one that has been unchanged longest makes room."""
+TRAININGS_MAX = 4
+"""The most unfinished trainings that a change lists. A loop has one."""
+
+Records = dict[RecordId, Any]
+
+
+def differences(tables: TrainingTables, loop: LoopRecord, new: Mapping[str, Any]) -> list[Difference]:
+    """Compare a loop's ``given_settings`` with ``new`` ones. A parameter that is not given has the game's default."""
+    game = tables.games.get(game_name(loop.class_key))
+    defaults = named_params(game and unpacked_map(game.description).get("params"))
+    old = given_settings(loop)
+    found = (
+        Difference(name, old.get(name, defaults.get(name)), new.get(name, defaults.get(name)), name in old)
+        for name in sorted(old.keys() | new.keys())
+    )
+    return [one for one in found if one.old != one.new]
+
+
+def with_settings(
+    tables: TrainingTables, loop: LoopRecord, found: Sequence[Difference], by: str, at: EntryContext
+) -> Records:
+    """Record a ``loop set``, also in the audit trail."""
+    if not found:
+        return {}
+    records = _recorded(tables, [loop.key], RunChange(at.wall_ms, by, loop.loop_id, msgpack.packb(found)))
+    return records | audit.with_unprivileged(tables, by, "POST /loop/set", f"{loop.loop_id}: {text_of(found)}", at)
+
+
+def with_new_loop(tables: TrainingTables, loop: LoopRecord, at: EntryContext) -> Records:
+    """Record how a new loop differs from the last one of its run."""
+    earlier = newest_loop(tables, loop.key)
+    if tables.version < CHANGES_SINCE or earlier is None:
+        return {}
+    found = differences(tables, earlier, given_settings(loop))
+    if not found:
+        return {}
+    return _recorded(tables, [loop.key], RunChange(at.wall_ms, loop.by, loop.loop_id, msgpack.packb(found)))
+
+
+def newest_loop(tables: TrainingTables, key: str) -> LoopRecord | None:
+    """Return a run's unfinished loop, or else its last."""
+    own = (loop for loop in tables.loops.values() if loop.key == key)
+    return max(own, key=lambda loop: (not loop.has_ended, loop.created_wall_ms, loop.loop_id), default=None)
+
+
+def with_version(tables: TrainingTables, name: str, version: int, by: str, at: EntryContext) -> Records:
+    """Record a game's other code for its runs that have a loop or a campaign."""
+    known = tables.games.get(name)
+    if tables.version < CHANGES_SINCE or known is None:
+        return {}
+    keys = {loop.key for loop in tables.loops.values() if game_name(loop.class_key) == name}
+    for campaign in tables.campaigns.values():
+        if campaign.order.work_type == TRAINING and game_name(campaign.order.class_key) == name:
+            keys.add(key_of(campaign.order))
+    change = RunChange(at.wall_ms, by, "", msgpack.packb([]), (known.version, version))
+    return _recorded(tables, sorted(keys)[:RUNS_MAX], change)
+
+
+def _recorded(tables: TrainingTables, keys: Sequence[str], change: RunChange) -> Records:
+    records: Records = {("run_changes", key): _appended(tables, key, change) for key in keys}
+    others = sorted((tables.run_changes[key].changes[-1].wall_ms, key) for key in tables.run_changes.keys() - keys)
+    excess = max(0, len(others) + len(keys) - RUNS_MAX)
+    return records | {("run_changes", key): None for _, key in others[:excess]}
+
+
+def _appended(tables: TrainingTables, key: str, change: RunChange) -> RunChangesRecord:
+    trainings = [item.spec.work_id for item in in_flight(tables, key) if item.spec.new.work_type == TRAINING]
+    change = replace(change, newest=generations.newest(tables, key), trainings=tuple(trainings[:TRAININGS_MAX]))
+    kept = (*changes_of(tables, key), change)[-CHANGES_MAX:]
+    while len(kept) > 1 and sum(len(one.settings) for one in kept) > CHANGES_BYTES_MAX:
+        kept = kept[1:]
+    return RunChangesRecord(key, kept)

@@ -1,0 +1,46 @@
+"""A run's changes of settings and code, as the API shows them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.responses.parts import RunChange
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.tables import Tables
+from ringraft.state.training import changes, generations
+from ringraft.state.training.decide.change import newest_loop
+from ringraft.state.training.games import game_name, versions_of
+from ringraft.state.view import rfc3339
+
+
+def changes_view(tables: Tables, key: str) -> list[RunChange]:
+    """Return a run's recorded changes, oldest first."""
+    rows: list[RunChange] = []
+    for change in changes.changes_of(tables, key):
+        differences = changes.differences_in(change)
+        versions = change.versions
+        rows.append(
+            {
+                "at": rfc3339(change.wall_ms),
+                "generation": changes.first_with(tables, key, change),
+                "by": change.by,
+                "loop": change.loop_id or None,
+                "settings": [{"name": one.name, "old": one.old, "new": one.new} for one in differences],
+                "version": None if versions is None else {"old": versions[0], "new": versions[1]},
+                "text": changes.text_of(differences, versions),
+            }
+        )
+    return rows
+
+
+def settings_at(tables: Tables, key: str, number: int) -> dict[str, Any]:
+    """Return the loop's settings and the game's parameters that trained a generation, as far as the record goes."""
+    generation = generations.generation(tables, key, number)
+    loop = newest_loop(tables, key)
+    if generation is None or loop is None or not generation.work_id:
+        return {}
+    settings = changes.settings_before(loop, changes.changes_after(tables, generation))
+    for game in versions_of(tables, game_name(loop.class_key)):
+        if game.version == generation.game_version:
+            settings = changes.named_params(unpacked_map(game.description).get("params")) | settings
+    return dict(sorted(settings.items()))

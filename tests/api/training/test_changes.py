@@ -1,0 +1,50 @@
+"""The record of a run's changes of settings and code."""
+
+import pytest
+
+from ringraft.state.cluster.decide import audit
+from ringraft.state.training.decide import change
+from ringraft.training.history.changes import changes_view, settings_at
+from tests.api.training import test_rollback
+from tests.api.training.test_rollback import KEY, SIZES, TOY
+from tests.wording import Naming
+
+run, add = test_rollback.run, test_rollback.add
+
+
+@pytest.mark.parametrize("kind", ["endless", "with an end"])
+@pytest.mark.parametrize(("gives_model", "first"), [(True, 3), (False, 2)])
+async def test_a_change_begins_with_the_first_training_that_has_it(run, kind, gives_model, first):
+    loop = (await run.start(kind))["id"]
+    report = await run.report(await run.until_after(1, "training"))
+    await run.post("/loop/set", id=loop, params={"width": 100})
+    assert changes_view(run.tables, KEY)[0]["generation"] == 3
+    await run.post("/work/complete", **report | ({} if gives_model else {"result": {"model": None}}))
+    await run.until_after(3, "training")
+    [found] = changes_view(run.tables, KEY)
+    assert (found["generation"], found["settings"]) == (first, [{"name": "params.width", "old": 1, "new": 100}])
+    assert [settings_at(run.tables, KEY, number)["params.width"] for number in (first - 1, first)] == [1, 100]
+    assert (await run.get("/admin/audit"))["items"][0]["detail"] == Naming(loop, "params.width from 1 to 100")
+
+
+async def test_other_code_and_the_next_loop_of_a_run_are_changes(run, add):
+    loop = (await run.start("endless"))["id"]
+    await add("other")
+    await run.post("/games/toy/restore", version=1)
+    await run.post("/loop/set", id=loop, params={"width": 1})
+    await run.post("/loop/cancel", id=loop)
+    await run.post("/loop/start", **TOY, **SIZES | {"num_games": 4})
+    texts = ["the code from version 1 to 2", "the code from version 2 to 1", "num_games from 2 to 4"]
+    assert [one["text"] for one in changes_view(run.tables, KEY)] == texts
+
+
+async def test_many_changes_are_bounded_and_leave_the_audit_trail_to_administrators(run, monkeypatch):
+    monkeypatch.setattr(change, "CHANGES_MAX", 3)
+    monkeypatch.setattr(audit, "UNPRIVILEGED_MAX", 2)
+    loop = (await run.start("endless"))["id"]
+    for width in range(2, 8):
+        await run.post("/loop/set", id=loop, params={"width": width})
+    assert [one["settings"][0]["new"] for one in changes_view(run.tables, KEY)] == [5, 6, 7]
+    assert [one.action for one in run.tables.audit.values()] == ["POST /games", *["POST /loop/set"] * 2]
+    await run.post("/loop/set", id=loop, params={"width": "x" * change.CHANGES_BYTES_MAX})
+    assert len(changes_view(run.tables, KEY)) == 1
