@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 
 import torch
 from board import COLUMNS, ROWS, STRIDE, Board
 from torch import Tensor, nn
 
-DEVICE = torch.device("cuda" if torch.cuda.is_available() else "cpu")
+# With a GPU that was given to this program and is unusable, the first tensor raises. The CPU would waste the machine.
+IS_GIVEN_GPU = os.environ.get("CUDA_VISIBLE_DEVICES", "") not in ("", "-1")
+DEVICE = torch.device("cuda" if IS_GIVEN_GPU or torch.cuda.is_available() else "cpu")
 CELL_BITS = torch.tensor([[column * STRIDE + row for column in range(COLUMNS)] for row in range(ROWS)], device=DEVICE)
 
 

@@ -5,7 +5,7 @@ setup: [bash, setup.sh]
 setup_files: [setup.sh]
 env:
   TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD: "1"   # without it, newer PyTorch refuses KataGo's checkpoints
-  # KATAGO: /opt/katago/bin/katago        # an engine that the workers have, such as a GPU build
+  # KATAGO: /opt/katago/bin/katago        # an engine that the workers have, in place of a download
   # KATAGO_SOURCE: /opt/KataGo            # a copy of KataGo's repository that the workers have
 
 # Sized for one CPU core. size and network are fixed by the first training: change them under a new name=.
@@ -15,11 +15,12 @@ params:
   network: b2c16
   visits: 24           # for each move of self-play
   match_visits: 16     # few, so that a match compares the networks more than the search
-  threads: 1           # games at once in one item
+  threads: 0           # games at once in one item; 0 is one on a CPU, and up to 256 on a GPU
   samples_per_row: 4   # how often each new row is trained on, on average
   batch: 128
   lr_scale: 40
 
+# For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage. pool.yaml rents them.
 selfplay:
   command: [bash, selfplay.sh, "{model}", "{num_games}", "{seed}", "{out}",
             "{params.size}", "{params.visits}", "{params.threads}"]

@@ -7,7 +7,7 @@ settings+=",numBots=2,botName0=candidate,botName1=opponent,numGamesTotal=$games,
 settings+=",initGamesWithPolicy=true,policyInitAreaProp=0.06,compensateAfterPolicyInitProb=0"
 settings+=",nnModelFile0=$(net "$candidate"),nnModelFile1=$(net "$opponent")"
 
-./katago match -config KataGo/cpp/configs/match_example.cfg -override-config "$settings" -sgf-output-dir "$out"
+"$engine" match -config KataGo/cpp/configs/match_example.cfg -override-config "$settings" -sgf-output-dir "$out"
 .venv/bin/python viewer.py "$out" || echo "no games for the viewer" >&2
 # One game on each line.
 awk '{

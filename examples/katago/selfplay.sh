@@ -10,7 +10,7 @@ settings+=",earlyForkGameProb=0,forkGameProb=0,sekiForkHackProb=0,normalAsymmetr
 settings+=",rootDesiredPerChildVisitsCoeff=0,rootFpuReductionMax=0.1,chosenMovePrune=0,useLcbForSelection=false"
 
 # KataGo plays without a network if it finds none in -models-dir. It does not enter a link to a directory there.
-./katago selfplay -config KataGo/cpp/configs/training/selfplay1_maxsize9.cfg -override-config "$settings" \
+"$engine" selfplay -config KataGo/cpp/configs/training/selfplay1_maxsize9.cfg -override-config "$settings" \
     -models-dir "${model:-empty}" -output-dir "$out" -max-games-total "$games"
 .venv/bin/python viewer.py "$out" || echo "no games for the viewer" >&2
 .venv/bin/python report.py games "$out"

@@ -3,6 +3,12 @@ state=$1 files=$2 total_rows=$3 out=$4 metrics=$5 size=$6 network=$7 per_row=$8 
 run() { .venv/bin/python "KataGo/python/$1" "${@:2}"; }
 too_little_data() { echo '{"model": null}'; exit; }
 
+# train.py would fall back to the CPU.
+if [ -n "${CUDA_VISIBLE_DEVICES:-}" ] && ! .venv/bin/python -c 'import torch; torch.ones(1, device="cuda").item()'; then
+    echo "this stage has a GPU, but PyTorch cannot use it" >&2
+    exit 1
+fi
+
 # train.py would ignore -model-kind, and go on with the network of its checkpoint.
 trained=$(cat "$state/network" 2>/dev/null || echo "$network")
 [ "$trained" = "$network" ] || { echo "this run trains $trained; start $network under a new name= with games_from=" >&2; exit 1; }

@@ -138,3 +138,19 @@ def test_the_setup_of_alphazero_installs_only_what_the_machine_needs(tmp_path, n
     calls = (tmp_path / "calls").read_text().splitlines()
     assert ["cpu" if "/whl/cpu" in call else "default" for call in calls if "pip install" in call] == installs
     assert calls[-1].startswith(".venv/") == bool(installs)
+
+
+@pytest.mark.long
+def test_alphazero_fails_if_it_cannot_use_the_gpu_that_it_was_given():
+    need_module("torch")
+    environment = {"PATH": search_path(), "PYTHONDONTWRITEBYTECODE": "1", "CUDA_VISIBLE_DEVICES": "GPU-lost"}
+    for script in ("worker.py", "train.py"):
+        ended = subprocess.run(
+            ["python3", script],
+            cwd=EXAMPLES / "alphazero",
+            env=environment,
+            input=b"",
+            capture_output=True,
+            check=False,
+        )
+        assert ended.returncode == 1 and b"cuda" in ended.stderr.lower()
