@@ -10,7 +10,13 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import OutputFormat, clip, echo_err, output_format, render, with_output_options
+from ringraft.cli.support.output import (
+    clip,
+    echo_err,
+    render,
+    wants_everything,
+    with_output_options,
+)
 from ringraft.cli.support.request import Rows
 from ringraft.cli.support.settings import overrides
 from ringraft.client.admin import Admin
@@ -68,7 +74,7 @@ def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: 
 def _cell(value: Any) -> str | None:
     if value is None:
         return None
-    return str(value) if output_format() is OutputFormat.WIDE else clip(str(value), VALUE_CHARS_MAX)
+    return str(value) if wants_everything() else clip(str(value), VALUE_CHARS_MAX)
 
 
 @config.command("validate")

@@ -5,11 +5,12 @@ rich and yaml are imported where they are used, because ``--help`` imports this 
 
 from __future__ import annotations
 
+import io
 import json
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -47,7 +48,7 @@ class OutputFormat(StrEnum):
     ID = "id"
     """The first column only, for use as the arguments of another command."""
     CSV = "csv"
-    """Only for the commands that are marked ``with_csv``."""
+    """Every column of a command's tables. What it prints beside them goes to stderr."""
 
 
 @dataclass(slots=True)
@@ -56,6 +57,8 @@ class OutputOptions:
 
     format: OutputFormat = OutputFormat.TABLE
     has_headings: bool = True
+    csv_tables: list[str] | None = None
+    """While ``render`` runs with ``-o csv``: the tables of its views so far."""
 
     @property
     def is_document(self) -> bool:
@@ -72,15 +75,14 @@ def output_format() -> OutputFormat:
     return output_options().format
 
 
+def wants_everything() -> bool:
+    """Whether no column may be hidden, and no value shortened."""
+    return output_format() in (OutputFormat.WIDE, OutputFormat.CSV)
+
+
 def wants_document() -> bool:
     """Whether the output is JSON or YAML. Only a command that then asks the cluster for something else needs this."""
     return output_options().is_document
-
-
-def with_csv(function: Command) -> Command:
-    """Mark a command that can print ``-o csv``. Put it below the decorator that adds the output options."""
-    vars(function)["has_csv"] = True
-    return function
 
 
 def with_output_options(function: Command) -> Command:
@@ -95,13 +97,13 @@ def with_output_options(function: Command) -> Command:
         chosen.has_headings = not no_header and chosen.format is not OutputFormat.ID
         return function(**given)
 
-    has_csv = "has_csv" in vars(function)
-    formats = [one.value for one in OutputFormat if has_csv or one is not OutputFormat.CSV]
     output_option = click.option(
-        "-o", "--output", type=click.Choice(formats), metavar="FORMAT",
-        help="table (default), wide (nothing hidden or shortened), id (first column only), "
-             f"{'csv, ' * has_csv}json or yaml.",
-    )  # fmt: skip
+        "-o",
+        "--output",
+        type=click.Choice([one.value for one in OutputFormat]),
+        metavar="FORMAT",
+        help="table (default), wide (nothing hidden or shortened), id (first column only), csv, json or yaml.",
+    )
     json_option = click.option("--json", "is_json", is_flag=True, help="Same as -o json.")
     header_option = click.option("--no-header", is_flag=True, help="Omit table headings.")
     return output_option(json_option(header_option(run)))
@@ -177,7 +179,30 @@ def render(answer: T, *views: str | Callable[[T], object]) -> None:
     A view is a function that prints the answer for people, or a message for stderr. An empty message is skipped.
     """
     if wants_document():
-        return print_json(answer)
+        print_json(answer)
+    elif output_format() is OutputFormat.CSV:
+        with _only_tables_on_stdout():
+            _show(answer, views)
+    else:
+        _show(answer, views)
+
+
+@contextmanager
+def _only_tables_on_stdout() -> Iterator[None]:
+    """Print the block's tables with an empty line between them. If it has any, its other output goes to stderr."""
+    tables: list[str] = []
+    output_options().csv_tables = tables
+    other = io.StringIO()
+    try:
+        with redirect_stdout(other):
+            yield
+    finally:
+        output_options().csv_tables = None
+        print("\n".join(tables), end="", flush=True)
+        print(other.getvalue(), end="", file=sys.stderr if tables else sys.stdout, flush=True)
+
+
+def _show(answer: T, views: Iterable[str | Callable[[T], object]]) -> None:
     for view in views:
         if callable(view):
             view(answer)
@@ -222,8 +247,10 @@ def as_text(value: Any) -> str:
 
 
 def ago(at: str | None) -> str | None:
-    """Format an RFC 3339 time relative to now: ``12 s ago``."""
-    return None if at is None else f"{age(at)} ago"
+    """Format an RFC 3339 time relative to now: ``12 s ago``. CSV is read later, so it gets the time itself."""
+    if at is None or output_format() is OutputFormat.CSV:
+        return at
+    return f"{age(at)} ago"
 
 
 def age(at: str | None) -> str | None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import csv
+import io
 import re
-import sys
 import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
@@ -16,6 +16,15 @@ NEGATIVE: Final = re.compile(r"-([0-9]+|Infinity)")
 """The negative numbers that the API sends as text."""
 AFTER_SEMICOLON: Final = re.compile(r"(?<=;)(?=[\s\"]*[-=+@\uff1d\uff0b\uff0d\uff20])")
 """In some languages a spreadsheet splits lines at semicolons, so a cell may begin there."""
+FORMATTED_NUMBER: Final = re.compile(r"[-+]?[0-9]{1,18}(,[0-9]{3}){0,6}(\.[0-9]+)?")
+
+
+def plain_number(value: Any) -> Any:
+    """Return a number that was formatted for people, such as ``+1,200``, as a number. Other values stay."""
+    if not isinstance(value, str) or not FORMATTED_NUMBER.fullmatch(value):
+        return value
+    digits = value.replace(",", "")
+    return float(digits) if "." in digits else int(digits)
 
 
 def cell(value: Any) -> str:
@@ -31,8 +40,13 @@ def cell(value: Any) -> str:
 
 def print_csv(headings: Sequence[str], rows: Iterable[Iterable[Any]]) -> None:
     """Print a table on stdout. Numbers keep all their digits, and a missing value is an empty cell."""
-    writer = csv.writer(sys.stdout, lineterminator="\n")
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n")
     if output_options().has_headings:
         writer.writerow(map(cell, headings))
     writer.writerows(map(cell, row) for row in rows)
-    sys.stdout.flush()
+    tables = output_options().csv_tables
+    if tables is None:
+        print(text.getvalue(), end="", flush=True)
+    else:
+        tables.append(text.getvalue())

@@ -11,7 +11,7 @@ A column is described by its heading and optional markers:
 ``?PRIO``
     is hidden before the other columns.
 ``+CONFIG``
-    appears only with ``-o wide``.
+    appears only with ``-o wide`` and ``-o csv``.
 
 When a table is too wide, free text is shortened first. Then whole columns are hidden: empty ones, those marked ``?``,
 the others from right to left, and free text last. A line under the table names them. Output to a file or a pipe, and
@@ -34,7 +34,9 @@ from ringraft.cli.support.output import (
     is_terminal,
     output_options,
     stdout_console,
+    wants_everything,
 )
+from ringraft.cli.support.spreadsheet import plain_number, print_csv
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions
@@ -94,13 +96,14 @@ class Table:
     def __init__(self, columns: Sequence[str | Heading], rows: Iterable[Sequence[Any]]) -> None:
         options = output_options()
         self._has_headings = options.has_headings
+        self._is_csv = options.format is OutputFormat.CSV
         self._rows = list(rows)
         shown = [0] if options.format is OutputFormat.ID else range(len(columns))
         headings = list(map(Heading.of, columns))
         self._columns = [
             self._column(headings[index], index)
             for index in shown
-            if options.format is OutputFormat.WIDE or "+" not in headings[index].markers
+            if wants_everything() or "+" not in headings[index].markers
         ]
 
     def __len__(self) -> int:
@@ -141,10 +144,20 @@ class Table:
         text_width = next((limit for limit in range(widest, 0, -1) if fits(shown, limit)), 0)
         return {column: column.width_at(text_width) for column in self._columns if column in shown}
 
+    def _print_csv(self) -> None:
+        rows = (
+            [plain_number(row[index]) if column.is_number else row[index] for index, column in enumerate(self._columns)]
+            for row in self._rows
+        )
+        print_csv([column.heading for column in self._columns], rows)
+
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[Segment]:
         from rich.segment import Segment
         from rich.style import Style
 
+        if self._is_csv:
+            self._print_csv()
+            return
         widths = self._fit(options.max_width)
         if self._has_headings:
             headings = GAP.join(_pad(column.heading, column, width) for column, width in widths.items())

@@ -17,6 +17,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import SectionedGroup, add_alias
 from ringraft.cli.support.output import (
+    OutputFormat,
     ago,
     as_text,
     count_bar,
@@ -128,6 +129,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     params = {name: value for name, value in filters.items() if value}
     reader = Items(target.client)
     is_overview = not (params or history or quiet or wants_document()) and output_options().has_headings
+    is_overview &= output_options().format is not OutputFormat.CSV
     groups = await arrays.newest(target.client, limit) if is_overview else []
     params |= {"arrays": False} if groups else {}
     found: Sequence[items.Item] = await (reader.history if history else reader.all)(limit, **params)

@@ -20,7 +20,6 @@ from ringraft.cli.support.output import (
     output_options,
     plural,
     render,
-    with_csv,
 )
 from ringraft.cli.support.tables import Heading, print_table
 from ringraft.cli.support.watch import watchable
@@ -52,7 +51,6 @@ SORT = click.option(
     "--limit", type=click.IntRange(1), help=f"Maximum number of rows. Default: all, but {TERMINAL_ROWS} on a terminal."
 )
 @cluster_command
-@with_csv
 @watchable
 async def compare(
     target: Target, work_ids: tuple[str, ...], group: str | None, sort: str | None, state: str | None, diverged: bool,

@@ -29,7 +29,6 @@ from ringraft.cli.support.output import (
     render,
     stdout_console,
     wants_document,
-    with_csv,
 )
 from ringraft.cli.support.text_plot import CURVES_MAX, Curve, marker, text_plot
 from ringraft.cli.work import compare
@@ -63,7 +62,6 @@ Answers = dict[str, Mapping[str, Any]]
 @click.option("--attempt", type=click.IntRange(1), metavar="N", help="Only the Nth attempt; default all.")
 @RANK
 @cluster_command
-@with_csv
 async def metrics(
     target: Target, first: str | None, rest: tuple[str, ...], group: str | None, sort: str | None, limit: int | None,
     is_log: bool, attempt: int | None, rank: int,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.cli.support.spreadsheet import cell
+from ringraft.cli.support.spreadsheet import cell, plain_number
 
 
 @pytest.mark.parametrize(
@@ -16,3 +16,7 @@ from ringraft.cli.support.spreadsheet import cell
 )  # fmt: skip
 def test_no_text_becomes_a_formula_and_numbers_stay_numbers(value, text):
     assert cell(value) == text
+
+
+def test_a_number_that_was_formatted_for_people_is_a_number_again():
+    assert list(map(plain_number, ["+1,200", "-0.5", "2,3", "pinned", None])) == [1200, -0.5, "2,3", "pinned", None]
