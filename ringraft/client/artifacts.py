@@ -115,6 +115,21 @@ def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
     return wanted
 
 
+def plan_records(sampled: Iterable[Item], to: Path) -> list[Artifact]:
+    """Like ``plan``, for the items of ``Models.records``. Each generation gets a directory."""
+    return [file for item in sampled for file in plan([item], to / f"{item['generation']:d}", by_item=True)]
+
+
+async def folded_note(client: Client, group: str) -> str | None:
+    """Say so if ``group_items`` lacks items of a loop, because they were folded."""
+    if not group.lower().startswith("loop-") or (until := await Items(client).folded_until(group)) is None:
+        return None
+    return (
+        f"the self-play and match items of {group} until {until} were folded into totals, and are left out; "
+        "'ringraft model games GAME --to DIR' has a sample of their records, and 'ringraft dataset export' their games"
+    )
+
+
 async def download(client: Client, wanted: list[Artifact], to: Path, progress: Progress | None) -> list[Artifact]:
     """Download the artifacts that are not on disk yet.
 

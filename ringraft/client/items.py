@@ -46,6 +46,11 @@ class Items(Subject):
     async def groups(self, limit: int | None = None, **filters: Any) -> list[work.GroupRow]:
         return await self._all("/work/groups", limit, **filters)
 
+    async def folded_until(self, group: str) -> str | None:
+        """The time up to which items of a loop's group were folded into totals; None if none was."""
+        found: work.Found = await self._get("/work/search", group=group, limit=1)
+        return found.get("folded_until")
+
     async def buffered(self) -> list[work.OfflineAdd]:
         return await self._all("/work/local")
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
-    from ringraft.responses import parts, ratings, training
+    from ringraft.responses import generations, parts, ratings, training
 
 
 class Ratings(Subject):
@@ -49,6 +49,12 @@ class Ratings(Subject):
         """A game's experiments by Elo, cost and settings, and their ``matches``."""
         query = {"names": ",".join(names)} if names else {}
         return await self._get("/training/experiments", config=config, consistency=consistency, **query)
+
+    async def difference(
+        self, first: str, second: str, *, config: str | None = None
+    ) -> generations.GenerationsCompared:
+        """The Elo of one generation, ``second``, over another, with its interval. Each is ``GAME[:NAME]@N``."""
+        return await self._get("/training/difference", first=first, second=second, config=config)
 
     async def match(
         self, config: str, names: Sequence[str], *, num_games: int | None = None, key: str | None = None

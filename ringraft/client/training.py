@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
-    from ringraft.responses import training
+    from ringraft.responses import play, training
+    from ringraft.responses.generations import DetailedGenerations
 
 REGISTER_S: Final = 120.0
 """The least time for adding a game. The leader must first fetch and replicate its archive, which may be large."""
@@ -109,6 +110,20 @@ class Models(Subject):
     ) -> training.Generations:
         """One page of its models with their origins, by default the newest. ``next`` is the next page's ``first``."""
         return await self._get(f"/models/{part(config)}/generations", first=first, limit=limit)
+
+    async def details(self, config: str, *, first: int | None = None, limit: int | None = None) -> DetailedGenerations:
+        """Like ``generations``, with each one's rating, losses, statistics, settings and changes."""
+        return await self._get(f"/models/{part(config)}/details", first=first, limit=limit)
+
+    async def records(self, config: str, generation: int | None = None) -> list[play.SampledItem]:
+        """The items whose game records are kept, of one generation or of all."""
+        items = []
+        first: int | None = generation or 0
+        while first is not None:
+            page: play.GameRecords = await self._get(f"/models/{part(config)}/records", first=first, last=generation)
+            items += page["items"]
+            first = page["next"]
+        return items
 
     async def rollback(
         self, config: str, to: int, *, best: int | None = None, keep_games: bool = False, dry_run: bool = False,

@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from ringraft.responses.parts import Json, Time
+from ringraft.responses.parts import Json, RunChange, Time
 from ringraft.responses.play import PlayStats
 
 
@@ -178,6 +178,7 @@ class Progress(TypedDict):
     baselines: list[Baseline]
     games: GamesPlayed
     stats: list[PlayStats]
+    changes: list[RunChange]
     verdict: Verdict
     ratings_age_s: int
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import shlex
 import subprocess
@@ -71,6 +72,18 @@ def test_the_game_of_the_tutorial_learns(reader: Reader) -> None:
     assert max(elo.values()) > elo["random"] + 100
     [model] = (reader.directory / "best").iterdir()
     assert "." * 9 in json.loads(model.read_text())
+
+
+def test_a_generation_of_the_tutorial_has_games_and_statistics_to_take_away(reader: Reader) -> None:
+    reader.follow("docs/how-to/see-games.md")
+    rows = list(csv.DictReader(reader.type("ringraft model list nim -o csv").splitlines()))
+    assert [row["generation"] for row in rows[:4]] == ["1", "2", "3", "4"]
+    assert 14 <= float(rows[0]["stats.moves"]) <= 60 and rows[0]["settings.params.sweeps"] == "6"
+    assert f"moves {float(rows[0]['stats.moves']):.4g}" in reader.type("ringraft model show nim@1")
+    reader.type("ringraft dataset export nim --to exported")
+    path, _ = (reader.directory / "exported/records/1").glob("*/games.viewer.jsonl")
+    assert "X" not in "".join(json.loads(path.read_text())["moves"][-1]["board"])
+    assert not list((reader.directory / "exported/games").rglob("games.viewer.jsonl"))
 
 
 def test_the_practice_run_is_rolled_back_past_its_bad_version(reader: Reader) -> None:

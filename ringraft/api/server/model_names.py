@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.server import game_catalog
+from ringraft.base.run_name import RunName
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS, UNNAMED
 from ringraft.state.tables import Tables
@@ -51,14 +52,18 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
 
 def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, str]:
     """The key, the number and the model that ``NAME@N`` stands for. Raises UnknownModel."""
-    name, _, number = text.partition("@")
-    key = key_of(tables, name, variant)
+    try:
+        named = RunName.parse(text)
+    except ValueError as error:
+        raise UnknownModel(str(error)) from None
+    number = named.generation or 0
+    key = key_of(tables, named.run, variant)
     if key is None:
         raise UnknownModel(f"{shown(text)} names no game or experiment with models; `ringraft model list` shows them")
-    found = generations.generation(tables, key, int(number))
+    found = generations.generation(tables, key, number)
     if found is None:
         raise UnknownModel(f"{shown(text)} is no generation of {key}: {generations.choices(tables, key)}")
-    return key, int(number), found.model.hex()
+    return key, number, found.model.hex()
 
 
 def _names(config: Mapping[str, Any]) -> Iterator[tuple[str, re.Match[str]]]:

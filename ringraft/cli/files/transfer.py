@@ -101,6 +101,8 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     if work_id is not None:
         found = [artifacts.downloadable(await items.read(target.client, work_id))]
     else:
+        if note := await artifacts.folded_note(target.client, str(group)):
+            echo_err(f"warning: {note}")
         found = await artifacts.group_items(target.client, str(group))
     with local_files(), transfer_bar(work_id or str(group)) as progress:
         saved = await artifacts.download(

@@ -153,7 +153,7 @@ async def include(target: Target, game: str, name: str | None, **fields: Any) ->
 @with_name
 @cluster_command
 async def export(target: Target, game: str, to: Path, name: str | None) -> None:
-    """Download the files of games, the models and the trainer's state.
+    """Download the games, game records, models and trainer's state.
 
     Run the command again to resume it, or to add what is new. "dataset import" reads the directory.
 
@@ -166,6 +166,7 @@ async def export(target: Target, game: str, to: Path, name: str | None) -> None:
     with local_files(), count_bar("files") as progress:
         done = await export_to(target.client, named(game, name), to, progress)
     state = ", the trainer's state" if done["state"] else ""
+    state += f", {plural(done['records'], 'file')} of game records" if done["records"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired (data.retention_s)" if done["expired"] else ""
     excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
     render(done, f"{games_in_files(done)}, {plural(done['models'], 'model')}{state} in {to}", expired, excluded)

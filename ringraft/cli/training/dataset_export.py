@@ -1,7 +1,7 @@
 """Writes a dataset into a directory.
 
 ``games/<number>/<name>`` are the files of games in order of play, and ``items.jsonl`` has their counts and origins.
-``models/`` and ``state/`` hold the rest, and ``dataset.json`` describes the whole.
+``models/``, ``state/`` and ``records/<generation>/`` hold the rest, and ``dataset.json`` describes the whole.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ from typing import Any, Final
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.client import ApiError, Client
-from ringraft.client.training import Datasets
+from ringraft.cli.support.output import echo_err
+from ringraft.client import ApiError, Client, artifacts
+from ringraft.client.errors import TransferError
+from ringraft.client.training import Datasets, Models
 from ringraft.client.transfer import get_file, hash_file
 from ringraft.data.store import Store, StoreError
 from ringraft.worker.files.checkpoint_files import BadCheckpoint, unpack
@@ -54,6 +56,7 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
     has_state = found["state"] is not None and await export.state(found["state"]["files"])
     export.counts["missing"] += len(hashes) - len(models) + (found["state"] is not None and not has_state)
     await export.games(found)
+    await export.records(found["dataset"])
     manifest |= {
         "window_size": found["window_size"],
         "model": models.get(found["model"] or ""),
@@ -62,7 +65,7 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
         "is_complete": True,
     }
     await asyncio.to_thread(write_durably, to / MANIFEST, json.dumps(manifest, indent=2).encode() + b"\n")
-    counts = {name: export.counts[name] for name in ("files", "bytes", "expired", "missing", "excluded")}
+    counts = {name: export.counts[name] for name in ("files", "bytes", "expired", "missing", "excluded", "records")}
     totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
     totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
     return totals | counts | {"models": len(models), "state": has_state, "directory": str(to)}
@@ -124,6 +127,21 @@ class _Export:
             await asyncio.to_thread(remove_tree, self._to / STATE)
             await asyncio.to_thread(unpacked.rename, self._to / STATE)
         return True
+
+    async def records(self, key: str) -> None:
+        """Download the game records that are kept. No run needs them, so a lost one is only a warning."""
+        try:
+            sampled = await Models(self._client).records(key)
+        except ApiError as error:
+            if error.status != 404:  # Earlier releases keep none.
+                raise
+            return
+        wanted = artifacts.plan_records(sampled, self._to / "records")
+        try:
+            await artifacts.download(self._client, wanted, self._to, None)
+        except TransferError as error:
+            echo_err(f"warning: some game records are left out: {error}")
+        self.counts["records"] = await asyncio.to_thread(lambda: sum(file.path.exists() for file in wanted))
 
     async def games(self, dataset: Mapping[str, Any]) -> None:
         """Download the files of games, and write their list. An item stays in it without the files that are gone.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import format_dollars, match_lines
+from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import as_text, echo, output_options, printed, render
@@ -15,8 +16,9 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS
+from ringraft.cli.training.agents import BOUNDS, rating_text, short_agent
 from ringraft.cli.training.loops import HOW_TO_PRICE
+from ringraft.cli.training.run_argument import parse_run
 from ringraft.client.ratings import Ratings
 
 if TYPE_CHECKING:
@@ -38,21 +40,48 @@ async def trained_configs(client: Client) -> list[str]:
 @cluster_command
 @watchable
 async def compare(target: Target, game: str | None, names: tuple[str, ...]) -> None:
-    """Compare a game's experiments by Elo, cost and settings.
+    """Compare a game's experiments, or two generations.
 
     By default these are the 12 most recently active experiments of the most recently active game. The name - is the
     training without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that differ.
     --json also has each experiment's Elo by generation, games, hours and dollars.
 
+    Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval.
+
     \b
     Examples:
       ringraft elo compare hex8
       ringraft elo compare hex8 baseline wide --json
+      ringraft elo compare hex8@30 hex8@40
     """
+    if game is not None and any("@" in word for word in (game, *names)):
+        await _compare_generations(target.client, [parse_run(word) for word in (game, *names)])
+        return
     if game is None:
         known = await trained_configs(target.client)
         game = next((key for key in known if ":" in key), known[0])
     render(await Ratings(target.client).compare(game, names), _print_comparison)
+
+
+async def _compare_generations(client: Client, runs: list[RunName]) -> None:
+    """A game may come first, to say whose experiments are meant."""
+    config = runs.pop(0).run if runs[0].generation is None else None
+    if len(runs) != 2 or any(run.generation is None for run in runs):
+        raise click.UsageError("give exactly two generations, as in: ringraft elo compare hex8@30 hex8@40")
+    first, second = map(str, runs)
+    render(await Ratings(client).difference(first, second, config=config), _print_difference)
+
+
+def _print_difference(found: Body) -> None:
+    if output_options().has_headings:
+        echo(f"{found['answer']}. {found['detail']}")
+    first, second = [
+        (f"{row['config']}@{row['generation']}", short_agent(row["model"]), rating_text(row))
+        for row in found["generations"]
+    ]
+    lead = [(found["difference"] or {}).get(bound) for bound in BOUNDS]
+    columns = ("GENERATION", "MODEL", "!ELO#", "+LEAD#", "+LOW#", "+HIGH#")
+    print_table(columns, [(*first, None, None, None), (*second, *lead)])
 
 
 def _print_comparison(found: Body) -> None:

@@ -15,6 +15,7 @@ from ringraft.cli.support.output import ago, echo_err, plural, printed, render, 
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
 from ringraft.cli.training.agents import short_agent
+from ringraft.cli.training.game_diff import diff
 from ringraft.client.training import Games
 
 if TYPE_CHECKING:
@@ -134,6 +135,7 @@ RESTORE = (
 commands = Commands(Games)
 COMMANDS: Final = (
     add,
+    diff,
     commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
     commands.read("show", Games.get, "Show a game's players, stages, agents and parameters.", fields_and(),
                   example="game show nim", options=[NAME]),

@@ -12,10 +12,25 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, echo, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
-from ringraft.cli.training.agents import HASH_CHARS
+from ringraft.cli.support.spreadsheet import print_csv
+from ringraft.cli.training.agents import HASH_CHARS, rating_text
 from ringraft.client.training import Models
 
 with_name = click.option("--name", help="The experiment. Default: the training without a name.")
+CSV_FIELDS = (
+    "generation",
+    "elo",
+    "error",
+    "is_provisional",
+    "is_best",
+    "is_abandoned",
+    "created_at",
+    "model",
+    "parent_config",
+    "parent_generation",
+    "version",
+    "node",
+)
 ITEM_WORDS = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
 
 
@@ -33,7 +48,7 @@ def cancelled_text(counts: Mapping[str, int]) -> str:
     return ", ".join(plural(count, ITEM_WORDS.get(kind, f"{kind} item")) for kind, count in sorted(counts.items()))
 
 
-def _parent(row: Mapping[str, Any], key: str) -> str | None:
+def parent_text(row: Mapping[str, Any], key: str) -> str | None:
     if row["parent_generation"] is None:
         return "a state from elsewhere" if row["through"] == "state" else row["parent"] and row["parent"][:HASH_CHARS]
     return f"{'' if row['parent_config'] == key else row['parent_config'] + '@'}{row['parent_generation']}"
@@ -42,21 +57,41 @@ def _parent(row: Mapping[str, Any], key: str) -> str | None:
 def print_generations(found: Answer) -> None:
     def note(row: Mapping[str, Any]) -> str:
         words = {"best": row["generation"] == found["generation"], "abandoned": row["is_abandoned"]}
-        return ", ".join(word for word, holds in words.items() if holds)
+        changes = [change["text"] for change in row.get("changes", ())]
+        return ", ".join([word for word, holds in words.items() if holds] + changes)
 
     columns: dict[str, Cell] = {
         "!GENERATION#": "generation",
         "MODEL": lambda row: row["model"][:HASH_CHARS],
-        "!FROM": lambda row: _parent(row, found["config"]),
+        "!FROM": lambda row: parent_text(row, found["config"]),
+        "ELO#": rating_text,
         "VERSION#": "version",
-        "NODE": "node",
+        "?NODE": "node",
         "WINDOW#": lambda row: row["window"] and row["window"]["games"],
         "!STATE": lambda row: "kept" if row["has_state"] else None if row["can_roll_back"] else "gone",
-        "CREATED": lambda row: ago(row["created_at"]),
-        "!NOTE": note,
+        "?CREATED": lambda row: ago(row["created_at"]),
+        "!NOTE~": note,
         "+SHA-256": "model",
     }
     Rows("items", columns, f"{found['config']} has no generations yet")(found)
+
+
+def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
+    """Print the details of generations, with a column for each loss, statistic and setting."""
+    flat_rows = []
+    for row in rows:
+        stats = row["stats"] or {"games": None, "means": {}}
+        flat = {name: row[name] for name in CSV_FIELDS}
+        flat["match_games"] = row["games"]
+        flat["window_games"] = row["window"] and row["window"]["games"]
+        flat["stats_games"] = stats["games"]
+        flat["changes"] = ", ".join(change["text"] for change in row["changes"])
+        for prefix, values in {"losses": row["losses"], "stats": stats["means"], "settings": row["settings"]}.items():
+            flat |= {f"{prefix}.{name}": value for name, value in values.items()}
+        flat_rows.append(flat)
+    others = {name for flat in flat_rows for name in flat}.difference(CSV_FIELDS)
+    headings = [*CSV_FIELDS, *sorted(others, key=lambda name: ("." in name, name))]
+    print_csv(headings, (map(flat.get, headings) for flat in flat_rows))
 
 
 @click.command()

@@ -13,12 +13,12 @@ from ringraft.base.outcomes import cost_text, record_text, use_text, verdict_tex
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import format_duration, plural, render
+from ringraft.cli.support.output import ago, format_duration, plural, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Commands, Rows
+from ringraft.cli.support.request import Cell, Commands, Rows
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import HASH_CHARS
+from ringraft.cli.training.agents import HASH_CHARS, pairs_text, rating_text, short_agent
 from ringraft.cli.training.generations import ranges_text
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
@@ -35,6 +35,13 @@ ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "p
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
+CHANGES_SHOWN = 5
+REWORDED = frozenset({
+    "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at", "endless", "files",
+    "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models", "run_changes",
+    "unpriced_share", "verdict",
+})  # fmt: skip
+"""The fields of a status that people get in other words, or only with ``--json``."""
 
 
 def _newest(report: Report) -> int:
@@ -75,11 +82,15 @@ def _outcome(entry: Report) -> str:
 
 
 async def _details(client: Client, report: Report) -> Report:
-    """The verdict on the loop's variant or experiment, which ``elo progress`` and the dashboard show too."""
+    """The verdict on the loop's run, which ``elo progress`` and the dashboard show too, its ratings and changes."""
     if report.get("config") and report.get("history"):
         with suppress(ClientError):
             progress = await Ratings(client).progress(report["config"])
-            return {"verdict": progress.get("verdict")}
+            return {
+                "verdict": progress.get("verdict"),
+                "rated_models": {row["model"]: row for row in progress.get("models", ())},
+                "run_changes": [change for change in progress.get("changes", ()) if change["loop"] == report["id"]],
+            }
     return {}
 
 
@@ -92,27 +103,72 @@ async def _problems(client: Client, report: Report) -> list[Report]:
 
 
 def _shown(report: Report) -> Report:
-    """A status as people read it."""
-    hidden = ("changes", "first_generation", "generation", "verdict", "dollars", "unpriced_share", "is_held_back")
-    shown = {key: value for key, value in report.items() if key not in hidden}
-    own = ("requirements", "stage_requirements", *report.get("changes", ()))
-    final, verdict, history = report.get("final"), report.get("verdict"), report.get("history", ())
-    since = f", starting with generation {first}" if (first := report.get("first_generation", 1)) > 1 else ""
-    return shown | {
+    """A status as people read it, with the verdict first."""
+    rated = report.get("rated_models", {})
+    final = report.get("final")
+    first = report.get("first_generation", 1)
+    since = f", starting with generation {first}" if first > 1 else ""
+    changes = report.get("run_changes", ())[-CHANGES_SHOWN:]
+    shown = {
+        "stronger": report.get("verdict") and verdict_text(report["verdict"]),
+        "id": report.get("id"),
+        "state": report["state"],
+        "why": report.get("why"),
+        "run": report.get("config") or report.get("board_type"),
         "generations": f"{_generations(report, ' of ')} finished{since}",
-        "history": [one | {"outcome": _outcome(one)} for one in history],
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
-        "settings": {
-            key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
-        },
-        "final": final and {"result": record_text(final), "score": final["score"]["value"], "errors": final["errors"]},
-        "abandoned": f"generations {ranges_text(report['abandoned'])}" if report.get("abandoned") else None,
-        "use": report.get("use") and use_text(report["use"]),
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
-        "stronger": verdict and verdict_text(verdict),
+        "best": _best_text(report.get("best"), rated),
+        "final": final
+        and record_text(final) + (f", with {plural(final['errors'], 'error')}" if final["errors"] else ""),
+        "abandoned": f"generations {ranges_text(report['abandoned'])}" if report.get("abandoned") else None,
+        "items": ", ".join(f"{count:,} {state.lower()}" for state, count in report.get("items", {}).items()),
+        "games": f"{report['games']:,} of self-play" if "games" in report else None,
+        "use": report.get("use") and use_text(report["use"]),
+        "started": ago(report.get("created_at")),
+        "ended": ago(report.get("ended_at")),
+        "run time": _run_time_text(report),
         "cost": None if report.get("dollars") is None else cost_text(report),
         "traffic": traffic_text(report.get("traffic")),
+        "settings": pairs_text(({"endless": True} if report.get("endless") else {}) | report.get("settings", {})),
+        "params": pairs_text(report.get("params") or {}),
+        "changed": "\n".join(f"for generation {change['generation']}: {change['text']}" for change in changes),
+        "history": [
+            entry | {"outcome": _outcome(entry), "rating": rating_text(rated.get(entry["model"]))}
+            for entry in report.get("history", ())
+        ],
     }
+    others = {key: value for key, value in report.items() if key not in shown and key not in REWORDED}
+    return shown | {key: short_agent(value) if isinstance(value, str) else value for key, value in others.items()}
+
+
+def _best_text(model: str | None, rated: Report) -> str | None:
+    if model is None or model not in rated:
+        return model and short_agent(model)
+    rating = rating_text(rated[model])
+    return f"{short_agent(model)}, generation {rated[model]['generation']}" + (f", Elo {rating}" if rating else "")
+
+
+def _run_time_text(report: Report) -> str:
+    return ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in report.get("busy_s", {}).items())
+
+
+def _history_table(shown: Report) -> tuple[Rows, ...]:
+    """A loop without a gate has ratings in place of the gate's columns."""
+    history = shown.get("history", ())
+    has_gate = any(entry["score"] is not None for entry in history)
+    columns: dict[str, Cell] = {
+        "GENERATION#": _number,
+        "GAMES#": "games",
+        "MODEL": lambda row: row["model"][:HASH_CHARS],
+    }
+    if has_gate:
+        columns["GATE SCORE#"] = lambda row: None if row["score"] is None else f"{row['score']:g}"
+        columns["GATE ELO#"] = plans.interval_cell("elo")
+    columns["+ELO#" if has_gate else "!ELO#"] = "rating"
+    if has_gate or any(entry["outcome"] != "promoted" for entry in history):
+        columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
+    return (Rows("history", columns | {"+SHA-256": "model"}),)
 
 
 def _summary(report: Report) -> list[str]:
@@ -131,11 +187,10 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"To see the gain: ringraft elo progress --config {report['config']}")
     if report.get("ended_at"):
         took = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["created_at"])
-        costs = ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in report["busy_s"].items())
         lines.append(
             f"It took {format_duration(took.total_seconds())} and played {report['games']:,} games of self-play."
         )
-        lines.append(f"Run time of its items, uploads included: {costs}.")
+        lines.append(f"Run time of its items, uploads included: {_run_time_text(report)}.")
         if report.get("dollars") is not None:
             lines.append(f"It cost {cost_text(report)}.")
         elif report.get("unpriced_share"):
@@ -170,11 +225,7 @@ KIND = plans.Kind(
     "board_type=hex5 generations=4 --wait",
     _advance,
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
-    (Rows("history", {"GENERATION#": _number, "GAMES#": "games", "MODEL": lambda row: row["model"][:HASH_CHARS],
-                      "GATE SCORE#": lambda row: None if row["score"] is None else f"{row['score']:g}",
-                      "GATE ELO#": plans.interval_cell("elo"),
-                      "!PROMOTED": lambda row: PROMOTED.get(row["outcome"], row["outcome"]),
-                      "+SHA-256": "model"}),),
+    _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
 )  # fmt: skip
 loop = plans.group_of(KIND)

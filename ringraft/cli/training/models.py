@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,12 +16,22 @@ from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, echo_err, render, wants_document
+from ringraft.cli.support.output import OutputFormat, ago, count_bar, echo_err, output_format, render, wants_document
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
+from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.generations import cancelled_text, named, print_generations, ranges_text, rollback, with_name
+from ringraft.cli.training import model_show
+from ringraft.cli.training.generations import (
+    cancelled_text,
+    named,
+    print_generations,
+    print_generations_csv,
+    ranges_text,
+    rollback,
+    with_name,
+)
+from ringraft.cli.training.run_argument import config_of, parse_run
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
 from ringraft.client import ClientError
 from ringraft.client.files import Files
@@ -33,6 +44,9 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 NONE = "none"
+DETAILS_AT_ONCE = 500
+DETAILS_S = 10.0
+"""The list of generations waits this long for the ratings. A rollback needs the list, and not them."""
 
 
 @click.group()
@@ -65,7 +79,7 @@ BEST = Rows(
 
 
 @model.command("list")
-@click.argument("game", required=False, shell_complete=completion.configs)
+@click.argument("game", required=False, metavar="[GAME[:NAME][@N]]", shell_complete=completion.configs)
 @with_name
 @click.option("--first", type=click.IntRange(1, 1 << 40), metavar="N", help="Begin with this generation.")
 @cluster_command
@@ -73,23 +87,19 @@ BEST = Rows(
 async def list_models(target: Target, game: str | None, name: str | None, first: int | None) -> None:
     """List the best models, or the generations of one game.
 
-    With GAME, it shows the newest 100 generations: which one each comes from, the game's version, the node that trained
-    it, the games in its window, and whether its trainer's state is kept for a rollback.
+    With GAME, it shows the newest 100 generations: each one's parent, Elo, version of the code and games in its window,
+    whether its trainer's state is kept for a rollback, and what changed for it. -o csv gives all generations, with
+    their losses, statistics and settings.
 
     \b
     Examples:
       ringraft model list
-      ringraft model list hex8 --name baseline
+      ringraft model list hex8:baseline -o csv
     """
     if game is not None:
-        found = await Models(target.client).get(named(game, name))
-        page = await Models(target.client).generations(found["config"], first=first)
-        own = {field: found.get(field) for field in ("config", "generation", "abandoned", "kept_states")}
-        older = [one for one in found.get("kept_states", ()) if page["items"] and one < page["items"][0]["generation"]]
-        hint = f"states are also kept for generations {', '.join(map(str, older))}" if older else ""
-        if not page["items"] and found.get("experiments"):
-            echo_err(f"{found['config']} has no generations to list; try {', '.join(found['experiments'][:5])}")
-        render({**own, **page}, print_generations, hint)
+        run = parse_run(game)
+        run = run if name is None else replace(parse_run(named(run.run, name)), generation=run.generation)
+        await _list_generations(target.client, await config_of(target.client, run), first or run.generation or None)
         return
     if name is not None or first is not None:
         raise click.UsageError("--name and --first need a GAME")
@@ -97,6 +107,37 @@ async def list_models(target: Target, game: str | None, name: str | None, first:
     if not wants_document():
         await _count_copies(target.client, rows)
     render({"items": rows}, BEST)
+
+
+async def _list_generations(client: Client, config: str, first: int | None) -> None:
+    models = Models(client)
+    found = await models.get(config)
+    if output_format() is OutputFormat.CSV:
+        print_generations_csv(await _all_details(models, found, first or 1))
+        return
+    page: Answer
+    try:
+        page = await Models(client, deadline_s=DETAILS_S).details(found["config"], first=first)
+    except ClientError:
+        page = await models.generations(found["config"], first=first)
+        echo_err("ratings and changes cannot be read now, and are left out")
+    own = {field: found.get(field) for field in ("config", "generation", "abandoned", "kept_states")}
+    older = [one for one in found.get("kept_states", ()) if page["items"] and one < page["items"][0]["generation"]]
+    hint = f"states are also kept for generations {', '.join(map(str, older))}" if older else ""
+    if not page["items"] and found.get("experiments"):
+        echo_err(f"{found['config']} has no generations to list; try {', '.join(found['experiments'][:5])}")
+    render({**own, **page}, print_generations, hint)
+
+
+async def _all_details(models: Models, run: Answer, first: int | None) -> list[Answer]:
+    rows = []
+    with count_bar("generations") as progress:
+        while first is not None:
+            progress(first, run.get("newest_generation", first))
+            page = await models.details(run["config"], first=first, limit=DETAILS_AT_ONCE)
+            rows += page["items"]
+            first = page["next"]
+    return rows
 
 
 async def _count_copies(client: Client, rows: list[dict[str, Any]]) -> None:
@@ -111,8 +152,8 @@ async def _count_copies(client: Client, rows: list[dict[str, Any]]) -> None:
                 row["copies"] = len(where.get("nodes", ()))
 
 
-Commands(Models, model).read("show", Models.get, "Show the best model of one game variant.", fields_and(),
-                             example="model show hex8_2p", options=[click.argument("config")])  # fmt: skip
+model.add_command(model_show.show)
+model.add_command(model_show.games)
 
 
 @model.command()
@@ -141,7 +182,7 @@ async def download(target: Target, name: str, to: Path) -> None:
 async def _named(client: Client, name: str) -> str:
     """The model that a game's name or an abbreviated hash stands for. Raises CommandFailed, ClientError."""
     if "@" in name:
-        return (await Models(client).named(name))["model"]
+        return (await Models(client).named(str(parse_run(name))))["model"]
     if PREFIX.fullmatch(name.lower()) and not await if_found(Models(client).get(name)):
         return await _expanded(client, name)
     found = await Models(client).get(name)

@@ -63,8 +63,8 @@ class Kind:
     advance: Advance
     columns: Mapping[str, Cell]
     """The extra columns of the ``list`` command for this kind of plan."""
-    rows: tuple[Rows, ...] = ()
-    """The tables that the ``status`` command prints."""
+    rows: tuple[Rows, ...] | Callable[[Report], tuple[Rows, ...]] = ()
+    """The tables that the ``status`` command prints, or a function that chooses them for a ``shown`` status."""
     details: Callable[[Client, Report], Awaitable[Report]] | None = None
     """Reads the further fields that ``shown`` and ``summary_of`` need."""
     problems: Callable[[Client, Report], Awaitable[list[Report]]] | None = None
@@ -73,6 +73,9 @@ class Kind:
     """Rewrites a status for people."""
     summary_of: Callable[[Report], list[str]] | None = None
     """The sentences that ``--wait`` ends with, in place of most fields of the status."""
+
+    def tables(self, report: Report) -> tuple[Rows, ...]:
+        return self.rows(self.shown(report)) if callable(self.rows) else self.rows
 
 
 def id_argument(kind: Kind) -> Option:
@@ -138,7 +141,7 @@ async def _start(client: Client, kind: Kind, words: tuple[str, ...], *, wait: bo
     state = report["state"]
     hidden = set() if state == "done" else {"why", "error"}
     if kind.summary_of is not None and output_format() is not OutputFormat.WIDE:
-        hidden = kind.shown(detailed).keys() - {*BRIEF, *(one.member for one in kind.rows)}
+        hidden = kind.shown(detailed).keys() - {*BRIEF, *(one.member for one in kind.tables(detailed))}
     render(report, lambda _: _show(kind, detailed, *hidden))
     if state != "done":
         why = report.get("why") or report["error"] or state
@@ -153,7 +156,7 @@ def _show(kind: Kind, report: Report, *hidden: str) -> None:
     why = report.get("why") or ""
     hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
     fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems")}
-    fields_and(*(one for one in kind.rows if report.get(one.member)))(fields)
+    fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
     # They come last, because a long history would push them off the screen.
     for one in report.get("problems", ()) if output_format() is not OutputFormat.ID else ():
         echo(_problem_line(one))

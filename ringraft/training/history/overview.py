@@ -11,6 +11,7 @@ from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, Trai
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.view import rfc3339
+from ringraft.training.history.changes import changes_view
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import model_of
@@ -28,6 +29,9 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
     for key, dataset in tables.datasets.items():
         if SEPARATOR in key:
             times[key] = max(times.get(key, 0), dataset.next_wall_ms)
+    for loop in tables.loops.values():
+        if not loop.has_ended:
+            times[loop.key] = max(times.get(loop.key, 0), loop.created_wall_ms)
     # A variant whose games were all played by experiments has nothing of its own to show, so it comes last.
     hollow = {key.partition(SEPARATOR)[0] for key in times if SEPARATOR in key} - {*tables.datasets, *tables.lineages}
     names = sorted(
@@ -58,6 +62,7 @@ def progress_view(
         "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
         "games": _games(games_by_minute, now_ms),
         "stats": stats,
+        "changes": changes_view(tables, key),
     }
 
 

@@ -102,6 +102,12 @@ def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> t
     return [{"model": model, "at_wall_ms": at_ms, **json.loads(details)} for model, at_ms, details in rows], older
 
 
+def losses_of(connection: sqlite3.Connection, config: str, models: Sequence[str]) -> dict[str, dict[str, float]]:
+    """The losses of those ``models`` that a run has trained. Older versions of SQLite take at most 998."""
+    sql = f"SELECT model, details FROM trained WHERE config = ? AND model IN ({', '.join('?' * len(models))})"
+    return {model: json.loads(details)["losses"] for model, details in connection.execute(sql, (config, *models))}
+
+
 def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:
     """The models that were trained in any experiment of a variant."""
     sql = "SELECT model FROM trained WHERE config > ? AND config < ?"

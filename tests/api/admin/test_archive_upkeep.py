@@ -15,11 +15,13 @@ from ringraft.api.app import ARCHIVE_UPKEEP
 from ringraft.api.training.elo_sync import ELO_SYNC
 from ringraft.api.work.output_sync import OUTPUT_SYNC
 from ringraft.archive import folding, store
+from ringraft.client import Client
+from ringraft.client.artifacts import folded_note
 from ringraft.data.output import Position, Update
 from ringraft.state.commands import Tick, Unarchive
 from ringraft.state.model import Command
 from ringraft.training.history.progress import games_by_minute
-from tests.api.fake_node import ApiClient
+from tests.api.fake_node import SECRET, ApiClient
 from tests.api.finishing import ok
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
@@ -92,6 +94,8 @@ async def test_old_games_of_a_loop_are_folded_and_still_counted(api):
     assert (await ok(api.get("/work/failures")))["failed"] == 1
     found = await ok(api.get("/work/search", params={"group": LOOP}))
     assert found["total"] == 3 and found["folded_until"] is not None
+    async with Client([node.url], token=SECRET) as client:
+        assert found["folded_until"] in await folded_note(client, LOOP)
     assert "24 older items were folded" in (await ok(api.get("/work/compare", params={"group": LOOP})))["notes"][0]
 
 

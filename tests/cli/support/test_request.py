@@ -51,7 +51,7 @@ def test_a_model_is_promoted_and_unset(live: Command, tmp_path) -> None:
     assert live("model", "promote", "cli_2p", name) == (0, "", f"cli_2p: the best model is now {name}\n")
     code, out, _ = live("model", "list", "-o", "wide")
     assert code == 0 and name in out
-    assert name in live("model", "show", "cli_2p")[1]
+    assert name in live("model", "show", "cli_2p", "-o", "wide")[1]
     assert live("model", "promote", "cli_2p", "none") == (0, "", "cli_2p: the best model is now none\n")
     assert json.loads(live("model", "show", "cli_2p", "-o", "json")[1])["model"] is None
     assert live("model", "promote", "cli_2p", "newest")[0] == 1, "a model is named only by its SHA-256"

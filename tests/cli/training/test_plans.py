@@ -159,3 +159,30 @@ def test_cancelling_is_no_error(node, run_at):
     assert run_at(node.address, *START, "--wait")[2].splitlines()[-1] == "l cancelled by ann"
     code, stdout, _ = run_at(node.address, "loop", "list")
     assert code == 0 and "cancelled" in stdout and "ann" not in stdout
+
+
+@pytest.fixture
+def ungated(node):
+    model = "ab" * 32
+    report = {"id": "l", "state": "running", "config": "mine_2p", "best": model, "busy_s": {"selfplay": 72003.513}}
+    node.answers["GET", "/loop/status"] = (200, report | {"history": [entry(1, model, None, True)]})
+    progress = {
+        "verdict": {"answer": "Too early", "gain": None, "detail": "Why."},
+        "models": [{"model": model, "generation": 1, "elo": 777.2, "error": 50.1}],
+    }
+    node.answers["GET", "/training/progress"] = (200, progress)
+    return node
+
+
+def test_a_status_begins_with_the_verdict_and_has_ratings_in_place_of_a_missing_gate(ungated, run_at):
+    lines = lines_of(run_at(ungated.address, "loop", "status", "l")[1])
+    assert lines[0] == "stronger Too early. Why."
+    assert {"run time self-play 20 h", "best abababababab, generation 1, Elo 777 ± 50"} <= set(lines)
+    assert lines[-2:] == ["GENERATION GAMES MODEL ELO", "1 4 abababababab 777 ± 50"]
+
+
+def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
+    _, stdout, stderr = run_at(ungated.address, "loop", "status", "l", "-o", "csv")
+    assert stdout == f"GENERATION,GAMES,MODEL,ELO,SHA-256\n1,4,abababababab,777 ± 50,{'ab' * 32}\n"
+    assert "Too early" in stderr
+    assert run_at(ungated.address, *START, "-o", "csv")[1] == "l\n"

@@ -1,0 +1,149 @@
+"""Routes that join generations with their ratings, losses, statistics and settings, and that compare two of them."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from ringraft.api.server import model_names, variants
+from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.training import generations
+from ringraft.api.training.progress import line_of, lines_of
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NAME, Field, Integer
+from ringraft.games.arguments import GENERATION
+from ringraft.responses.generations import DetailedGenerations, GenerationDetails, GenerationsCompared, RatedGeneration
+from ringraft.responses.ratings import Words
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.training.history.changes import changes_view, settings_at
+from ringraft.training.history.lines import Line
+from ringraft.training.history.play import read_stats
+from ringraft.training.history.progress import losses_of
+from ringraft.training.ratings.answers import between, interval_view
+from ringraft.training.ratings.statistics import Interval
+
+PAGE_MAX: Final = 500
+
+
+async def list_details(call: Call) -> DetailedGenerations:
+    tables = call.node.replica.machine.tables
+    key = variants.used_key(tables, call.params["config"])
+    page = await generations.list_generations(call)
+    line = await line_of(call, key)
+    losses = await call.node.archive.read(
+        partial(losses_of, config=key, models=[row["model"] for row in page["items"]])
+    )
+    numbers = [row["generation"] for row in page["items"]]
+    stats = {row["generation"]: row for row in await read_stats(tables, key, numbers)}
+    changes = changes_view(tables, key)
+    rows: list[GenerationDetails] = []
+    for row in page["items"]:
+        number = row["generation"]
+        rating = line.rated.get(row["model"])
+        rows.append(
+            {
+                **row,
+                "is_best": line.generations.get(line.best or "") == number,
+                "elo": rating.elo if rating else None,
+                "error": rating.error if rating else None,
+                "games": rating.games if rating else 0,
+                "is_provisional": rating is not None and rating.is_provisional,
+                "losses": losses.get(row["model"], {}),
+                "stats": stats.get(number),
+                "settings": settings_at(tables, key, number),
+                "changes": [change for change in changes if change["generation"] == number],
+                "has_records": (key, number) in tables.samples,
+            }
+        )
+        await asyncio.sleep(0)
+    return {"config": key, "items": rows, "next": page["next"]}
+
+
+async def compare(call: Call) -> GenerationsCompared:
+    tables = call.node.replica.machine.tables
+    given = variants.model_key(tables, call.query["config"]).partition(SEPARATOR)[0] if "config" in call.query else ""
+    try:
+        first_key, first_number, first_model = model_names.generation(tables, call.query["first"], given)
+        second_key, second_number, second_model = model_names.generation(tables, call.query["second"], given)
+    except model_names.UnknownModel as error:
+        raise Problem("not_found", str(error)) from None
+    variant = first_key.partition(SEPARATOR)[0]
+    if second_key.partition(SEPARATOR)[0] != variant:
+        raise Problem("conflict", f"{first_key} and {second_key} have no common scale: name two models of one game")
+    first_line, second_line = await lines_of(call.node, variant, [first_key, second_key])
+    first = first_line.rated.get(first_model)
+    second = second_line.rated.get(second_model)
+    lead = None
+    if first is not None and second is not None:
+        lead = await asyncio.to_thread(first_line.ratings.difference, second.model, first.model)
+    words = _words(call.query["first"], call.query["second"], lead)
+    if first_model == second_model:
+        words = {"answer": "Same model", "detail": "Both have the same file."}
+    elif first_key != second_key and lead is not None:
+        words["detail"] += " That holds only if both runs play their matches with the same params."
+    return {
+        "generations": [
+            _rated(first_line, first_key, first_number, first_model),
+            _rated(second_line, second_key, second_number, second_model),
+        ],
+        "difference": interval_view(lead),
+        "answer": words["answer"],
+        "detail": words["detail"],
+    }
+
+
+def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
+    rating = line.rated.get(model)
+    return {
+        "config": key,
+        "generation": number,
+        "model": model,
+        "elo": rating.elo if rating else None,
+        "error": rating.error if rating else None,
+    }
+
+
+def _words(first: str, second: str, lead: Interval | None) -> Words:
+    if lead is None:
+        detail = f"No rating games link {first} and {second}. A gauntlet between them does: ringraft gauntlet start."
+        return {"answer": "Not comparable", "detail": detail}
+    return between(second, first, lead)
+
+
+def routes() -> list[Route]:
+    return [
+        Route(
+            "GET",
+            "/models/{config}/details",
+            list_details,
+            (Role.READER,),
+            "List generations with their ratings, losses, statistics and settings",
+            "training",
+            answers=[Answer(200, "Oldest first. `next` is the next page's `first`.", DetailedGenerations)],
+            problems=("not_found", "rate_limited"),
+            path_fields={"config": Field(NAME, variants.WHAT)},
+            consistency=Consistency.LINEARIZABLE,
+            query={
+                "first": Field(generations.GENERATION, "The first generation. Default: the page ends with the newest."),
+                "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {generations.PAGE_DEFAULT}."),
+            },
+        ),
+        Route(
+            "GET",
+            "/training/difference",
+            compare,
+            (Role.READER,),
+            "Compare two generations",
+            "training",
+            answers=[Answer(200, "`difference` is the Elo of the second over the first.", GenerationsCompared)],
+            problems=("not_found", "conflict", "rate_limited"),
+            consistency=Consistency.LINEARIZABLE,
+            query={
+                "first": Field(GENERATION, "`NAME@N`, `GAME@N` or `GAME:NAME@N`.", required=True),
+                "second": Field(GENERATION, "Another generation of the same game.", required=True),
+                "config": Field(NAME, "The game or variant whose experiment `NAME` is. Default: any."),
+            },
+        ),
+    ]

@@ -1,0 +1,38 @@
+"""``GAME[:NAME][@N]``, which names a run or one of its generations."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+FORM: Final = "GAME[:NAME][@N]"
+_PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
+
+
+@dataclass(frozen=True, slots=True)
+class RunName:
+    """Only the cluster knows whether it exists."""
+
+    game: str
+    """A game or a variant. Before ``@N``, the name of an experiment may stand here too."""
+    name: str | None = None
+    generation: int | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> RunName:
+        """The name ``-`` is the run without a name. Raises ValueError."""
+        parts = _PARTS.fullmatch(text)
+        if parts is None or not parts["game"].strip("."):
+            raise ValueError(f"{text!r} is not of the form {FORM}; write it as hex8, hex8:baseline or hex8:baseline@40")
+        name = None if parts["name"] == "-" else parts["name"]
+        generation = None if parts["generation"] is None else int(parts["generation"])
+        return cls(parts["game"], name, generation)
+
+    @property
+    def run(self) -> str:
+        """The text without the generation, as the API's ``config`` takes it."""
+        return self.game if self.name is None else f"{self.game}:{self.name}"
+
+    def __str__(self) -> str:
+        return self.run if self.generation is None else f"{self.run}@{self.generation}"

@@ -1,0 +1,40 @@
+"""Generations with all that is known of them, and the comparison of two."""
+
+from typing import TypedDict
+
+from ringraft.responses.parts import Json, RunChange
+from ringraft.responses.play import PlayStats
+from ringraft.responses.ratings import Interval, Words
+from ringraft.responses.training import Generation, NamedModel
+
+
+class GenerationDetails(Generation):
+    is_best: bool
+    elo: float | None
+    error: float | None
+    games: int
+    """Those of its matches."""
+    is_provisional: bool
+    losses: dict[str, float]
+    stats: PlayStats | None
+    settings: Json
+    changes: list[RunChange]
+    """Those that it was the first to be trained with."""
+    has_records: bool
+
+
+class DetailedGenerations(TypedDict):
+    config: str
+    items: list[GenerationDetails]
+    next: int | None
+
+
+class RatedGeneration(NamedModel):
+    elo: float | None
+    error: float | None
+
+
+class GenerationsCompared(Words):
+    generations: list[RatedGeneration]
+    difference: Interval | None
+    """With its 95 % interval. None unless rating games link the two."""
