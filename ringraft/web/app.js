@@ -9,6 +9,8 @@ import * as campaigns from "./pages/campaigns.js";
 import * as cluster from "./pages/cluster.js";
 import * as failures from "./pages/failures.js";
 import * as files from "./pages/files.js";
+import * as games from "./pages/games.js";
+import * as generation from "./pages/generation.js";
 import * as item from "./pages/item.js";
 import * as machines from "./pages/machines.js";
 import * as overview from "./pages/overview.js";
@@ -34,6 +36,8 @@ const PAGES = new Map(
     campaigns: [campaigns, "work"],
     item: [item, "work", 1],
     training: [training, "training"],
+    generation: [generation, "training", 2],
+    games: [games, "work", 1],
     plan: [plan, "training", 2],
     machines: [machines, "machines"],
     cluster: [cluster, "cluster"],

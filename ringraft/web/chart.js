@@ -15,6 +15,8 @@ export const SERIES_COLORS = ["blue", "amber", "green", "violet", "cyan", "red"]
 const CURVE_COLORS = ["blue", "amber", "green", "violet", "cyan", "pink", "olive", "gray"];
 export const CURVES_MAX = 2 * CURVE_COLORS.length;
 const MARK_LABELS_MAX = 4;
+/** A click this near a point picks it. Elsewhere, a double click can still reset the zoom. */
+const PICK_PIXELS = 24;
 
 /** The look of one of several curves: eight colours, and then the same ones dashed. */
 export const curveLook = (index) => ({
@@ -46,6 +48,7 @@ export function overlay(curves) {
  *               "marked", "band" (a line with its errors as a band) or "faint" (left out of legend and tooltip)
  * spec.levels   [{ y, label, color }], drawn as horizontal lines
  * spec.marks    [{ x, label, color }], drawn as vertical lines
+ * spec.onPick   gets the x of a point that is clicked, or chosen with the arrow keys and Enter
  * spec.isLog    a logarithmic y axis, which leaves out values that are not positive
  * spec.fit      [low, high]: the y axis fits these values instead of the data
  * spec.format   formats a value; spec.min fixes the bottom of the y axis; spec.whole keeps its ticks whole
@@ -110,7 +113,9 @@ class DataChart extends HTMLElement {
 
   connectedCallback() {
     this.#observer.observe(this);
-    this.onkeydown = (event) => this.#moveCursor(event);
+    this.onkeydown = (event) => (event.key === "Enter" ? this.#pick(this.#plot?.cursor.idx) : this.#moveCursor(event));
+    this.onclick = (event) => this.#pick(this.#pointAt(event));
+    this.onmousemove = (event) => this.classList.toggle("on-point", this.#pointAt(event) !== null);
     this.ondblclick = () => {
       this.#isZoomed = false;
     };
@@ -121,6 +126,22 @@ class DataChart extends HTMLElement {
     this.#observer.disconnect();
     this.#plot?.destroy();
     this.#plot = null;
+  }
+
+  /** The index of the point under the pointer, or null. */
+  #pointAt({ clientX, clientY }) {
+    const plot = this.#plot;
+    if (plot === null || !this.#spec.onPick) return null;
+    const { left, top } = plot.over.getBoundingClientRect();
+    const index = plot.posToIdx(clientX - left);
+    const dx = plot.valToPos(this.#spec.x[index], "x") + left - clientX;
+    const isNear = (y) => y !== null && Math.hypot(dx, plot.valToPos(y, "y") + top - clientY) <= PICK_PIXELS;
+    return this.#spec.series.some(({ values }) => isNear(values[index])) ? index : null;
+  }
+
+  #pick(index) {
+    const x = this.#spec.x[index];
+    if (x !== undefined) this.#spec.onPick?.(x);
   }
 
   #color(name) {

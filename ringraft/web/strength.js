@@ -1,9 +1,10 @@
 // Summarises and charts the strength of one variant's models, from /training/progress.
 
 import { get, optional } from "./api.js";
-import { chart, SERIES_COLORS } from "./chart.js";
+import { chart } from "./chart.js";
+import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
-import { count, duration, number, percent, plural, signed, words } from "./format.js";
+import { count, duration, number, percent, plural, signed } from "./format.js";
 import { badge, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
@@ -49,7 +50,7 @@ export function verdictLine({ answer, color, headline, margin, detail }) {
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */
-export function eloChart(progress, { size, withBaselines = false } = {}) {
+export function eloChart(progress, { size, withBaselines = false, marks = [] } = {}) {
   const models = progress.models.filter(isRated);
   if (models.length === 0) return null;
   const line = new Set(ancestry(bestModel(progress), progress.models));
@@ -77,19 +78,9 @@ export function eloChart(progress, { size, withBaselines = false } = {}) {
     xLabel: "Generation",
     x: models.map((model) => model.generation),
     series: all.filter(({ values }) => values.some((value) => value !== null)),
+    marks,
+    onPick: generationOpener(progress.config),
     levels: withBaselines ? progress.baselines.slice(0, 4).map(({ agent, elo }) => ({ y: elo, label: agent })) : [],
-  });
-}
-
-/** One chart for each loss, because losses differ in scale: [{ name, chart }]. */
-export function lossCharts({ models }) {
-  const names = [...new Set(models.flatMap((model) => Object.keys(model.losses)))].slice(0, SERIES_COLORS.length);
-  return names.map((name, index) => {
-    const known = models.filter((model) => Object.hasOwn(model.losses, name));
-    const values = known.map((model) => model.losses[name]);
-    const series = [{ label: words(name), color: SERIES_COLORS[index], style: "marked", values }];
-    const x = known.map((model) => model.generation);
-    return { name: words(name), chart: chart({ label: `${name} by generation`, xLabel: "Generation", x, series }) };
   });
 }
 

@@ -34,6 +34,17 @@ FLAGS = (
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--remote-debugging-port=0",
 )
+POINT = """(selector, share) => {
+    const area = document.querySelector(`${selector} .u-over`);
+    if (!area?.clientWidth) return null;
+    area.scrollIntoView({block: 'center'});
+    const box = area.getBoundingClientRect();
+    area.dispatchEvent(new MouseEvent('mouseenter'));
+    area.dispatchEvent(new MouseEvent('mousemove', {clientX: box.x + share * box.width, clientY: box.y + 9}));
+    const dot = area.querySelector('.u-cursor-pt:not(.u-off)')?.getBoundingClientRect();
+    return dot && {x: dot.x + dot.width / 2, y: dot.y + dot.height / 2};
+}"""
+"""uPlot marks the point under the pointer with an element."""
 chromium = shutil.which("chromium")
 needs_chromium = pytest.mark.skipif(chromium is None, reason="chromium is not installed (apt-get install chromium)")
 
@@ -146,8 +157,15 @@ class Page:
             " const box = node.getBoundingClientRect();"
             " return {x: box.x + box.width / 2, y: box.y + box.height / 2} })()"
         )
+        await self.click_at(box)
+
+    async def click_at(self, place: Mapping[str, float]) -> None:
         for kind in ("mousePressed", "mouseReleased"):
-            await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **box)
+            await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+
+    async def point(self, selector: str, share: float) -> dict[str, float]:
+        """Return where a chart draws the point that is nearest to this share of its width."""
+        return dict(await self.until(f"({POINT})({json.dumps(selector)}, {share})"))
 
     async def type(self, selector: str, text: str) -> None:
         """Replace the content of an input field with ``text``."""

@@ -17,6 +17,7 @@ from ringraft.state.training.records import PaceRecord
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import experiments
+from tests.api.training.played_run import play_run
 from tests.breadth import by_tier
 from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
@@ -433,6 +434,31 @@ async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_pa
         await page.screenshot(tmp_path / "branches.png")
         await page.width(390)
         await page.until(f"{TOO_WIDE}.length === 0")
+
+
+async def test_a_point_of_the_elo_curve_leads_to_a_game_of_its_generation(page, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as ask:
+        await play_run(ask, tmp_path, HOSTILE)
+        await ok(ask.post("/models/hex5/rollback", {"to": 2}))
+        await page.open(node.url + "/#/training/hex5_2p")
+        await page.shows("#changes", "num_games from 77 to 88")
+        assert await page.column(".stat h2") == ["Moves"]
+        first, second = [await page.point(".loss", place) for place in (1 / 6, 1 / 2)]
+        assert second["y"] - first["y"] > 50, "the abandoned generation flattens the curve"
+        for width in (1280, 390):
+            await page.width(width)
+            await page.go("#/training/hex5_2p")
+            await page.click_at(await page.point("#elo", 1 / 2))
+            await page.shows("#viewer", f"net 2\n{HOSTILE}")
+            assert len(await page.column(".board.go .stone")) == 2
+            await page.press("ArrowLeft")
+            await page.shows("#viewer", "0.25 for the first player")
+            assert len(await page.column(".board.go .stone")) == 1
+            await page.click("[aria-label='First move']")
+            await page.shows("#move", "0 of 2")
+            await page.click("#viewer input")
+            await page.shows("#move", "1 of 2")
+            assert await page.evaluate(TOO_WIDE) == await page.unlabelled_controls() == []
 
 
 async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):

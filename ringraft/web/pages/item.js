@@ -247,6 +247,10 @@ function artifactsCard({ artifacts, work_id: id }, title = "Artifacts") {
   const nameOf = (one) =>
     [one?.name, one?.path, one?.sha256].find((name) => typeof name === "string") ?? JSON.stringify(one);
   const isStored = (one) => /^[0-9a-f]{64}$/.test(one?.sha256);
+  const viewLink = (one) =>
+    nameOf(one).split("/").at(-1) === "games.viewer.jsonl" &&
+    h("a", { href: href(["games", one.sha256], { item: id }) }, "View");
+  const actions = (one) => h("div.actions", viewLink(one), downloadButton(one.sha256, nameOf(one)));
   return card(
     title,
     { id: "artifacts", flush: true },
@@ -255,7 +259,7 @@ function artifactsCard({ artifacts, work_id: id }, title = "Artifacts") {
       [
         ["Name", (one) => h("span", { title: nameOf(one) }, nameOf(one)), "grow"],
         ["Size", (one) => bytes(one?.bytes), "number"],
-        ["", (one) => (isStored(one) ? downloadButton(one.sha256, nameOf(one)) : muted("Not stored")), "number"],
+        ["", (one) => (isStored(one) ? actions(one) : muted("Not stored")), "number"],
       ],
       artifacts,
     ),

@@ -4,6 +4,7 @@ import { actionButton } from "../actions.js";
 import { href } from "../address.js";
 import { get } from "../api.js";
 import { chart } from "../chart.js";
+import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
 import {
   bytes,
@@ -38,11 +39,11 @@ export async function load({ path: [, kind, id] }) {
 async function withVerdict(report) {
   const { config, history, state } = report;
   if (!config) return report;
-  const [verdict, problems] = await Promise.all([
-    history?.length ? get("training/progress", { config }).then(strengthVerdict, () => null) : null,
+  const [progress, problems] = await Promise.all([
+    history?.length ? get("training/progress", { config }).catch(() => null) : null,
     state === "cancelled" ? [] : loadProblems(config),
   ]);
-  return { ...report, verdict, problems };
+  return { ...report, verdict: progress && strengthVerdict(progress), models: progress?.models, problems };
 }
 
 export function view(report, { path: [, kind, id] }) {
@@ -143,7 +144,14 @@ function loop(report) {
   const { generation, generations, step, best, final, history, state, endless, params, settings, games } = report;
   const before = (report.first_generation ?? 1) - 1;
   const finished = endless ? generation - before : generation;
-  const { verdict } = report;
+  const { verdict, models = [] } = report;
+  const hasGate = history.some((one) => one.score !== null);
+  const ratings = new Map(
+    models
+      .filter(({ elo }) => elo !== null)
+      .map((one) => [one.model, [count(one.elo), muted(` ± ${count(one.error)}`)]]),
+  );
+  const link = (number) => h("a", { href: generationHref(configOf(report), number) }, number);
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
   const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Match", end: "Final match" };
   return [
@@ -173,16 +181,20 @@ function loop(report) {
     history.length > 0 &&
       card(
         "Generations",
-        { flush: true, aside: muted("Gate results flatter the promoted models, and do not add up to a gain") },
+        {
+          flush: true,
+          aside: hasGate && muted("Gate results flatter the promoted models, and do not add up to a gain"),
+        },
         table(
           "Generations",
           [
-            ["Generation", (one) => one.number ?? one.generation + 1],
+            ["Generation", (one) => link(one.number ?? one.generation + 1)],
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
-            ["Against", (one) => h("code", shortHash(one.against)), "wide"],
+            hasGate && ["Against", (one) => h("code", shortHash(one.against)), "wide"],
             ["Verdict", outcome],
-            ["Gate score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
-            ["Gate Elo", (one) => interval(one.elo), "number"],
+            ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
+            hasGate && ["Gate score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
+            hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],
             ["Self-play games", (one) => count(one.games), "number wide"],
           ],
           history.toReversed(),

@@ -3,6 +3,7 @@
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
 import { branchButtons, branchesCard, exclusionsCard, trainingLink } from "../branches.js";
+import { changesCard, generationHref, lossCards, marksOf, statCards } from "../curves.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { comparisonCards } from "../experiments.js";
@@ -25,7 +26,6 @@ import {
   eloChart,
   gamesChart,
   loadProblems,
-  lossCharts,
   problemNotices,
   strengthVerdict,
   useFigures,
@@ -139,25 +139,30 @@ export function view(loaded, { params }) {
       card("Campaigns", { flush: true }, campaignsTable(liveFirst(campaigns).slice(0, RUNS_SHOWN))),
   ];
   if (isOnlyComparison) return [top, runs];
+  const marks = marksOf(progress, loaded.branches);
+  const stats = statCards(progress, marks);
+  const losses = lossCards(progress, marks);
   return [
     top,
     compared && h("h2", "The run without a name"),
     summary(progress, verdict, spanOf(params)),
     card(
       "Elo by generation",
-      { id: "elo", aside: h("small", `95% intervals${search}`) },
+      { id: "elo", aside: h("small", `95% intervals${search}. Click a point to see its games.`) },
       models.length > 0 && verdictLine(verdict),
-      eloChart(progress, { size: "tall", withBaselines: true }) ?? empty(verdict.headline, verdict.detail),
+      eloChart(progress, { size: "tall", withBaselines: true, marks }) ?? empty(verdict.headline, verdict.detail),
     ),
+    stats.length > 0 && h("div.grid.auto", stats),
     h(
       "div.grid.auto",
-      lossCards(progress),
+      losses.length > 0 ? losses : noLossCard(),
       card(
         "Games per hour",
         { id: "games" },
         gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
       ),
     ),
+    changesCard(progress),
     dataset?.items > 0 && [datasetCard(dataset), exclusionsCard(dataset)],
     plots &&
       card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
@@ -207,9 +212,7 @@ function summary(progress, verdict, span) {
   );
 }
 
-function lossCards(progress) {
-  const charts = lossCharts(progress);
-  if (charts.length > 0) return charts.map(({ name, chart }) => card(name, { class: "loss" }, chart));
+function noLossCard() {
   return card(
     "Loss",
     {},
@@ -262,6 +265,7 @@ function modelsCard(progress, nameOf, params, loop) {
     }
     return model.parent ? nameOf(model.parent) : muted(model.work_id ? "Scratch" : "Unknown");
   };
+  const link = ({ generation }) => h("a", { href: generationHref(config, generation) }, h("b", generation));
   const actions = (model) =>
     h("div.actions", branchButtons(config, model, loop), downloadButton(model.model, fileName(config, model)));
   const losses = [...new Set(models.flatMap((model) => Object.keys(model.losses)))].slice(0, 2);
@@ -271,7 +275,7 @@ function modelsCard(progress, nameOf, params, loop) {
     table(
       "Models",
       [
-        ["Generation", (model) => h("div.beside", h("b", model.generation), lineage(model))],
+        ["Generation", (model) => h("div.beside", link(model), lineage(model))],
         ["Model", (model) => h("code", { title: model.model }, shortHash(model.model)), "wide"],
         ["Trained from", parent, "wide"],
         ["Elo", (model) => [provisional(model), rating(model)], "number"],

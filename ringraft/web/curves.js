@@ -1,0 +1,115 @@
+// @ts-check
+// A run's statistics and losses by generation, and the changes and rollbacks that are marked on its curves.
+
+import { href } from "./address.js";
+import { chart } from "./chart.js";
+import { h } from "./dom.js";
+import { words } from "./format.js";
+import { card, table, timeAgo } from "./widgets.js";
+
+/**
+ * @typedef {{ generation: number, games: number, means: Record<string, number> }} Stats
+ * @typedef {{ generation: number, losses: Record<string, number>, is_abandoned?: boolean }} Model
+ * @typedef {{ old: number, new: number }} Versions
+ * @typedef {{ generation: number, at: string, by: string, text: string, version: Versions | null }} Change
+ * @typedef {{ config: string, models: Model[], stats?: Stats[], changes?: Change[] }} Progress
+ * @typedef {{ x: number, label: string, color: string }} Mark
+ * @typedef {{ generation: number, values: Record<string, number> }} Point
+ */
+
+const CHARTS_MAX = 16;
+const LABEL_CHARS_MAX = 32;
+const CHANGES_SHOWN = 20;
+
+/** @type {(config: string, generation: number) => string} */
+export const generationHref = (config, generation) => href(["generation", config, generation]);
+
+/** @type {(config: string) => (generation: number) => void} */
+export const generationOpener = (config) => (generation) => location.assign(generationHref(config, generation));
+
+/**
+ * The marks stand between generations. The newest come first, because only the first few get a label.
+ * @param {Progress} progress
+ * @param {{ rollbacks?: { to: number, left: number }[] } | null} branches
+ * @returns {Mark[]}
+ */
+export function marksOf({ changes = [] }, branches) {
+  const changed = changes.map(({ generation, text }) => ({
+    x: generation - 0.5,
+    label: text.length > LABEL_CHARS_MAX ? `${text.slice(0, LABEL_CHARS_MAX)}…` : text,
+    color: "violet",
+  }));
+  const rollbacks = branches?.rollbacks ?? [];
+  const rolledBack = rollbacks.map(({ to, left }) => ({ x: left + 0.4, label: `rollback to ${to}`, color: "amber" }));
+  return [...changed, ...rolledBack].sort((a, b) => b.x - a.x);
+}
+
+/**
+ * One card for each name, because the values differ in scale. The axes fit the generations that are not abandoned.
+ * @param {Progress} progress
+ * @param {Point[]} points
+ * @param {{ kind: string, color: string, marks: Mark[] }} look
+ */
+function curveCards({ config, models }, points, { kind, color, marks }) {
+  const abandoned = new Set(models.filter((model) => model.is_abandoned).map((model) => model.generation));
+  const newestNames = new Set(points.toReversed().flatMap((point) => Object.keys(point.values)));
+  return [...newestNames].slice(0, CHARTS_MAX).map((name) => {
+    const known = points.filter((point) => Object.hasOwn(point.values, name));
+    const kept = known.map((point) => (abandoned.has(point.generation) ? null : point.values[name]));
+    const left = known.map((point) => (abandoned.has(point.generation) ? point.values[name] : null));
+    const fitted = kept.filter((value) => value !== null);
+    const series = [{ label: words(name), color, style: "marked", values: kept }];
+    if (fitted.length < known.length) series.push({ label: "Abandoned", color: "amber", style: "dots", values: left });
+    const curve = chart({
+      label: `${name} by generation`,
+      xLabel: "Generation",
+      x: known.map((point) => point.generation),
+      series,
+      fit: fitted.length > 0 ? [Math.min(...fitted), Math.max(...fitted)] : undefined,
+      marks: marks.map((mark) => ({ ...mark, label: "" })),
+      onPick: generationOpener(config),
+    });
+    return card(words(name), { class: kind }, curve);
+  });
+}
+
+/**
+ * @param {Progress} progress
+ * @param {Mark[]} marks
+ */
+export function statCards(progress, marks) {
+  const points = (progress.stats ?? []).map(({ generation, means }) => ({ generation, values: means }));
+  return curveCards(progress, points, { kind: "stat", color: "cyan", marks });
+}
+
+/**
+ * @param {Progress} progress
+ * @param {Mark[]} marks
+ */
+export function lossCards(progress, marks) {
+  const points = progress.models.map(({ generation, losses }) => ({ generation, values: losses }));
+  return curveCards(progress, points, { kind: "loss", color: "blue", marks });
+}
+
+/** @param {Progress} progress */
+export function changesCard({ config, changes = [] }) {
+  if (changes.length === 0) return null;
+  const game = config.replace(/_\d+p(:.*)?$/, "");
+  /** @param {Change} change */
+  const described = ({ text, version }) => [
+    text,
+    version && h("small", h("code", `ringraft game diff ${game} ${version.old} ${version.new}`)),
+  ];
+  /** @type {[string, (change: Change) => unknown, string?][]} */
+  const columns = [
+    ["From generation", (change) => change.generation],
+    ["Change", described, "fill"],
+    ["By", (change) => change.by, "wide"],
+    ["When", (change) => timeAgo(change.at), "number wide"],
+  ];
+  return card(
+    "Changes",
+    { id: "changes", flush: true },
+    table("Changes", columns, changes.slice(-CHANGES_SHOWN).reverse()),
+  );
+}

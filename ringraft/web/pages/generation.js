@@ -1,0 +1,191 @@
+// @ts-check
+// Generation: one model with its games, rating, statistics and settings.
+
+import { href, hrefWith } from "../address.js";
+import { get, optional } from "../api.js";
+import { trainingLink } from "../branches.js";
+import { generationHref } from "../curves.js";
+import { h } from "../dom.js";
+import { downloadButton } from "../download.js";
+import { bytes, count, gameName, NONE, number, plural, shortHash, words } from "../format.js";
+import { loadViewerFile, viewerCard } from "../viewer.js";
+import {
+  badge,
+  card,
+  choices,
+  command,
+  empty,
+  facts,
+  figures,
+  heading,
+  itemLink,
+  muted,
+  nodeLink,
+  notice,
+  table,
+  timeAgo,
+} from "../widgets.js";
+
+/**
+ * @typedef {import("./games.js").Address} Address
+ * @typedef {{ name: string, sha256: string, bytes: number, is_viewable: boolean }} Artifact
+ * @typedef {{ stage: string, node: string, opponent: string | null, opponent_generation: number | null }} Source
+ * @typedef {Artifact & Source} RecordFile
+ */
+
+/**
+ * @typedef {object} Details a row of /models/KEY/details
+ * @property {number} generation
+ * @property {string} model
+ * @property {string} created_at
+ * @property {string | null} work_id
+ * @property {number | null} version
+ * @property {string | null} parent_config
+ * @property {number} parent_generation
+ * @property {{ games: number } | null} window
+ * @property {boolean} is_best
+ * @property {boolean} is_abandoned
+ * @property {boolean} is_provisional
+ * @property {number | null} elo
+ * @property {number | null} error
+ * @property {number} games
+ * @property {Record<string, number>} losses
+ * @property {import("../curves.js").Stats | null} stats
+ * @property {Record<string, unknown>} settings
+ * @property {import("../curves.js").Change[]} changes
+ */
+
+/** @param {Address} address */
+export const title = ({ path: [, config, generation] }) => `Generation ${generation} of ${gameName(config)}`;
+
+/** @param {Address} address */
+export async function load({ path: [, config, given], params }) {
+  if (!/^\d{1,9}$/.test(given)) return null;
+  const generation = Number(given);
+  const run = `models/${encodeURIComponent(config)}`;
+  /** @type {[{ items: Details[] } | null, { items: (Source & { artifacts: Artifact[] })[] }]} */
+  const [page, records] = await Promise.all([
+    optional(get(`${run}/details`, { first: Math.max(1, generation - 1), limit: 3, consistency: "stale" })),
+    get(`${run}/records`, { first: generation, last: generation, consistency: "stale" }),
+  ]);
+  const neighbours = page?.items ?? [];
+  const details = neighbours.find((row) => row.generation === generation);
+  if (page && !details && generation > 0) return null;
+  const files = records.items.flatMap((item) => item.artifacts.map((file) => ({ ...item, ...file })));
+  const viewable = files.filter((file) => file.is_viewable);
+  const chosen = viewable.find((file) => file.sha256 === params.file) ?? viewable.at(0);
+  return {
+    generation,
+    details,
+    neighbours,
+    files,
+    viewable,
+    chosen,
+    shown: chosen && (await loadViewerFile(chosen.sha256)),
+  };
+}
+
+/**
+ * @param {Awaited<ReturnType<typeof load>>} loaded
+ * @param {Address} address
+ */
+export function view(loaded, { path: [, config, given], params }) {
+  if (loaded === null) {
+    return card(null, {}, empty(`There is no generation ${given}`, "See the models of ", trainingLink(config), "."));
+  }
+  const { generation, details, neighbours, files, viewable, chosen, shown } = loaded;
+  /** @type {(text: string, row: Details | undefined) => unknown} */
+  const step = (text, row) =>
+    row ? h("a.button", { href: generationHref(config, row.generation) }, text) : h("span.button.disabled", text);
+  const previous = neighbours.find((row) => row.generation < generation);
+  const next = neighbours.find((row) => row.generation > generation);
+  const badges = [details?.is_best && badge("Best", "green"), details?.is_abandoned && badge("Abandoned", "amber")];
+  const links = viewable.map((file) => [sourceOf(file), hrefWith({ file: file.sha256, game: null }), file === chosen]);
+  return [
+    h(
+      "div",
+      h(
+        "nav.crumbs",
+        { "aria-label": "Breadcrumbs" },
+        h("a", { href: href("training") }, "Training"),
+        " / ",
+        trainingLink(config),
+      ),
+      heading([`Generation ${generation}`, badges], step("Previous", previous), step("Next", next)),
+    ),
+    details?.changes.map((change) => notice("violet", `Changed for this generation: ${change.text}`)),
+    shown ? viewerCard(shown, params, choices("chips", "Files of games", links)) : noGamesCard(),
+    details && [summaryCard(details), h("div.grid.auto", originCard(details), settingsCard(details))],
+    files.length > 0 && recordsCard(files, `${config}@${generation}`),
+  ];
+}
+
+/** @param {Source} source */
+function sourceOf({ stage, opponent, opponent_generation: generation }) {
+  if (stage === "selfplay") return "Self-play";
+  return `Against ${generation === null ? shortHash(opponent).slice(0, 24) : `generation ${generation}`}`;
+}
+
+function noGamesCard() {
+  const advice = ["They appear once its self-play or a match has written ", h("code", "{out}/games.viewer.jsonl"), "."];
+  return card("Games", { id: "viewer" }, empty("No games to show", advice));
+}
+
+/** @param {Details} details */
+function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, losses }) {
+  const rating = elo === null ? NONE : [count(elo), muted(` ± ${count(error)}`)];
+  const played = `mean of ${plural(stats?.games, "game")}`;
+  return card(
+    null,
+    { id: "summary" },
+    figures(
+      ["Elo", rating, isProvisional ? "provisional" : plural(games, "match game")],
+      ...Object.entries(stats?.means ?? {}).map(([name, mean]) => [words(name), number(mean), played]),
+      ...Object.entries(losses).map(([name, loss]) => [words(name), number(loss)]),
+    ),
+  );
+}
+
+/** @param {Details} details */
+function originCard(details) {
+  const { parent_config: run, parent_generation: parent } = details;
+  return card(
+    "Origin",
+    { id: "origin" },
+    facts(
+      ["Model", h("code", { title: details.model }, shortHash(details.model))],
+      ["Parent", run && h("a", { href: generationHref(run, parent) }, `Generation ${parent} of ${gameName(run)}`)],
+      ["Training", details.work_id ? itemLink(details.work_id) : "Elsewhere"],
+      ["Created", timeAgo(details.created_at)],
+      ["Window", details.window && plural(details.window.games, "game")],
+      ["Code", details.version && `Version ${details.version}`],
+    ),
+  );
+}
+
+/** @param {Details} details */
+function settingsCard({ settings }) {
+  const pairs = Object.entries(settings).map(([name, value]) => h("code", `${name}=${JSON.stringify(value)}`));
+  return pairs.length > 0 && card("Settings", { id: "settings" }, h("div.pairs", pairs));
+}
+
+/**
+ * @param {RecordFile[]} files
+ * @param {string} name
+ */
+function recordsCard(files, name) {
+  /** @type {[string, (file: RecordFile) => unknown, string][]} */
+  const columns = [
+    ["File", (file) => [file.name.split("/").at(-1), h("small.narrow", sourceOf(file))], "grow"],
+    ["Games", sourceOf, "wide"],
+    ["Worker", (file) => nodeLink(file.node), "wide"],
+    ["Size", (file) => bytes(file.bytes), "number wide"],
+    ["", (file) => downloadButton(file.sha256, file.name), "number"],
+  ];
+  return card(
+    "Records",
+    { id: "records", flush: true },
+    table("Records", columns, files),
+    h("div.footer", command(`ringraft model games ${name} --to DIR`)),
+  );
+}

@@ -1,0 +1,159 @@
+// @ts-check
+// The <game-viewer> element, which steps through one game, and the card that offers the games of some files.
+
+import { hrefWith } from "./address.js";
+import { ApiError, get } from "./api.js";
+import { board } from "./board.js";
+import { chart } from "./chart.js";
+import { h, render } from "./dom.js";
+import { number } from "./format.js";
+import { card, choices, empty, facts, notice } from "./widgets.js";
+
+/**
+ * @typedef {{ board: string[], move?: string | null, value?: number | null }} Move
+ * @typedef {{ players: string[], result: string, style?: import("./board.js").BoardStyle, moves: Move[] }} Game
+ * @typedef {{ sha256: string, games: Game[], fault: string | null }} ViewerFile
+ */
+
+const PAGE_MOVES = 10;
+const STEPS = new Map(
+  Object.entries({
+    ArrowLeft: -1,
+    ArrowRight: 1,
+    PageUp: -PAGE_MOVES,
+    PageDown: PAGE_MOVES,
+    Home: -Infinity,
+    End: Infinity,
+  }),
+);
+
+/**
+ * A file never changes, so the page's refreshes do not read it again.
+ * @type {ViewerFile | null}
+ */
+let lastFile = null;
+
+/**
+ * @param {string} sha256
+ * @returns {Promise<ViewerFile>}
+ */
+export async function loadViewerFile(sha256) {
+  if (lastFile?.sha256 === sha256) return lastFile;
+  try {
+    const file = { sha256, ...(await get(`training/viewer/${encodeURIComponent(sha256)}`)) };
+    lastFile = file;
+    return file;
+  } catch (error) {
+    if (!(error instanceof ApiError) || ![404, 422].includes(error.status)) throw error;
+    return { sha256, games: [], fault: error.message };
+  }
+}
+
+/**
+ * @param {ViewerFile} file
+ * @param {Record<string, string>} params `game` chooses one of the file's games, from 1
+ * @param {unknown} [above] what to show above the board
+ */
+export function viewerCard({ sha256, games, fault }, params, above) {
+  const chosen = games[Number(params.game) - 1] ?? games[0];
+  const links = games.map((game, index) => [`Game ${index + 1}`, hrefWith({ game: index + 1 }), game === chosen]);
+  return card(
+    "Games",
+    { id: "viewer", aside: games.length > 1 && choices("segments", "Games of this file", links) },
+    above,
+    fault && notice("amber", `Some games cannot be shown: ${fault}`),
+    chosen
+      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)}`, spec: chosen })
+      : empty("No games in this file", "Check the game with ", h("code", "ringraft game check DIR"), "."),
+  );
+}
+
+class GameViewer extends HTMLElement {
+  /** @type {Game} */
+  #game = { players: [], result: "", moves: [] };
+  /** The move that is shown. A game opens at its end. */
+  #at = Infinity;
+
+  /** @param {Game} game */
+  set spec(game) {
+    this.#game = game;
+    this.#goTo(this.#at);
+  }
+
+  connectedCallback() {
+    document.addEventListener("keydown", this.#onKey);
+  }
+
+  disconnectedCallback() {
+    document.removeEventListener("keydown", this.#onKey);
+  }
+
+  /** @param {KeyboardEvent} event */
+  #onKey = (event) => {
+    const step = STEPS.get(event.key);
+    if (step === undefined || event.altKey || event.ctrlKey || event.metaKey) return;
+    event.preventDefault();
+    this.#goTo(this.#at + step);
+  };
+
+  /** @param {number} wanted */
+  #goTo(wanted) {
+    const { players, result, style = "cells", moves } = this.#game;
+    const at = Math.max(0, Math.min(moves.length - 1, wanted));
+    const { board: rows, move, value } = moves[at];
+    this.#at = at;
+    render(
+      this,
+      h("div.board-side", board(rows, moves[at - 1]?.board ?? rows, style), this.#controls()),
+      h(
+        "div.stack",
+        facts(
+          ["Move", h("b", { id: "move", role: "status" }, `${at} of ${moves.length - 1}`, move && `: ${move}`)],
+          ["Players", players.map((player) => h("div", player))],
+          ["Result", result],
+          this.#hasValues() && ["Value", `${number(value)} for the first player`],
+        ),
+        this.#hasValues() && this.#valueChart(),
+        h("small.wide", "The keys ← → Home End step through the game."),
+      ),
+    );
+    // render() does not set the value of an input that has the focus.
+    const slider = this.querySelector("input");
+    if (slider) slider.valueAsNumber = at;
+  }
+
+  #hasValues() {
+    return this.#game.moves.some(({ value }) => typeof value === "number");
+  }
+
+  #controls() {
+    /** @type {(label: string, text: string, step: number) => unknown} */
+    const button = (label, text, step) =>
+      h("button", { "aria-label": label, onclick: () => this.#goTo(this.#at + step) }, text);
+    /** @param {{ target: HTMLInputElement }} event */
+    const oninput = ({ target }) => this.#goTo(target.valueAsNumber);
+    return h(
+      "div.beside",
+      button("First move", "«", -Infinity),
+      button("Previous move", "‹", -1),
+      h("input", { type: "range", "aria-label": "Move", min: 0, max: this.#game.moves.length - 1, oninput }),
+      button("Next move", "›", 1),
+      button("Last move", "»", Infinity),
+    );
+  }
+
+  #valueChart() {
+    const { moves } = this.#game;
+    return chart({
+      label: "Value by move",
+      xLabel: "Move",
+      size: "fill",
+      x: [...moves.keys()],
+      series: [{ label: "Value", color: "blue", values: moves.map(({ value }) => value ?? null) }],
+      marks: [{ x: this.#at, label: "", color: "amber" }],
+      onPick: (/** @type {number} */ move) => this.#goTo(move),
+    });
+  }
+}
+
+customElements.define("game-viewer", GameViewer);
