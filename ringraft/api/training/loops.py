@@ -40,9 +40,10 @@ from ringraft.training.history.loops import always_listed, best_of, first_fields
 from ringraft.training.history.plans import Step, scalars
 from ringraft.training.planners import endless, loop
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.rounds.reports import report_running
 from ringraft.worker.task import ArgumentError
 
-KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
+KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, report_running, STAGES)
 FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
 NAMED = {"id": Field(ID, "The loop's id or the start of it, or the name of its experiment or game.", required=True)}

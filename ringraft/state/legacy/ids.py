@@ -12,6 +12,8 @@ _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
 _GENERATION = re.compile(r"loop-[^.]+\.g(\d{1,9})\.")
 _RATING = re.compile(r"\.rating\.\d+\.\d+\Z")
 _GATE = re.compile(r"(\.judge|(?<!\.test)\.o\d+)\.\d+\Z")
+_ROUND_PART = re.compile(r"\.(play|train|judge)(\.r\d+)?\.\d+\Z")
+_ROUND_PURPOSES = {"play": Purpose.PLAY, "train": Purpose.TRAIN, "judge": Purpose.GATE}
 _PURPOSES = {"selfplay": Purpose.PLAY, "training": Purpose.TRAIN, "plan": Purpose.STEP, "evaluation": Purpose.TEST}
 
 
@@ -38,6 +40,13 @@ def is_rating(work_id: str) -> bool:
 def is_gate(work_id: str) -> bool:
     """Releases up to 0.2 marked no gauntlet, so the games of all their gauntlets count as gate games."""
     return _GATE.search(work_id) is not None
+
+
+def purpose_in_round(work_id: str) -> Purpose:
+    """Return the purpose of an item that a step of a loop with an end has waited for."""
+    if match := _ROUND_PART.search(work_id):
+        return _ROUND_PURPOSES[match[1]]
+    return Purpose.RATING if is_rating(work_id) else Purpose.TEST
 
 
 def origin_in(work_id: str, work_type: str) -> Origin | None:

@@ -44,6 +44,7 @@ from ringraft.state.queue.scheduling.policy import (
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import generations, loops
+from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, source_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.training.placement import trainer_for
@@ -97,7 +98,7 @@ def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyR
         return 0
     if order.games is None:
         return _lead_left(tables, order, tally) if order.loop else left
-    if tally.open or tally.fresh < order.games or _waits_for_gate(tables, order):
+    if not _cycle_of(tables, order, tally).is_training_due:
         return 0
     if tally.minted_log_ms is not None and tables.log_ms < tally.minted_log_ms + order.cooldown_ms:
         return 0
@@ -114,11 +115,10 @@ def _lead_left(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord)
     endless = tables.loops[order.loop].order
     if endless is None or not endless.lead_games:
         return None
-    train, size = tables.tallies[loops.campaign_id(endless.train)], order.item_units or 1
-    waiting = train.fresh - (train.taken if train.open else 0) + tally.open
-    # With a smaller lead, the training would wait for self-play and self-play for the training.
-    room = max(0, max(endless.lead_games, endless.train.games or 0) - waiting)
-    return -(-room // size) * size
+    cycle = _cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
+    games = cycle._replace(playing_games=tally.open).games_wanted
+    size = order.item_units or 1
+    return games and -(-games // size) * size
 
 
 def is_held_back(tables: TrainingTables, order: CampaignOrder) -> bool:
@@ -135,16 +135,19 @@ def is_awaited(tables: TrainingTables, item: Item, work_types: tuple[str, ...] |
     if loop.order is None or item.spec.minted is None or item.spec.shape[0] != "selfplay":
         return True
     train = tables.tallies[loops.campaign_id(loop.order.train)]
-    lacks_games = train.fresh - (train.taken if train.open else 0) < (loop.order.train.games or 0)
+    lacks_games = _cycle_of(tables, loop.order.train, train).lacks_games
     return lacks_games and is_held_back(tables, loop.order.play) and not _has_urgent_work(tables, work_types, spare)
 
 
-def _waits_for_gate(tables: TrainingTables, order: CampaignOrder) -> bool:
-    """Whether a loop's training waits for a decision on earlier models. It needs a best model to start from."""
-    loop = tables.loops.get(order.loop)
-    return (
-        loop is not None and loop.order is not None and loop.gates >= (1 if loop.has_opening else loop.order.gates_max)
-    )
+def _cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -> Cycle:
+    """Where a training campaign stands. A loop's second training needs a best model to start from."""
+    new_games = tally.fresh - (tally.taken if tally.open else 0)
+    cycle = Cycle(train.games or 0, new_games, is_training=bool(tally.open))
+    loop = tables.loops.get(train.loop)
+    if loop is None or loop.order is None:
+        return cycle
+    gates_max = 1 if loop.has_opening else loop.order.gates_max
+    return cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max)
 
 
 def _fills_slots(order: CampaignOrder) -> bool:
@@ -327,7 +330,7 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
         return "its loop's lead_games are played or being played, and it waits for the next training"
     if order.games is not None and not tally.open and tally.fresh < order.games:
         return f"it waits for {order.games - tally.fresh} more games of {source_of(tables, key_of(order))}"
-    if order.games is not None and not tally.open and _waits_for_gate(tables, order):
+    if order.games is not None and not tally.open and _cycle_of(tables, order, tally).waits_for_gate:
         return "it waits until the newest model is judged"
     if not tally.open and (holder := state_holder(tables, shape_of(tables, order))) is not None:
         return f"it waits for the trainer's state, which {holder} has"

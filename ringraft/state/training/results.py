@@ -18,7 +18,6 @@ RATING_GAMES_SINCE = 7
 """The version that introduced rating games against earlier best models."""
 RATING_PART = "rating"
 """The part of an id that marks such games, as in ``loop-3f9c.g4.rating.2.0``."""
-RATING_ID = re.compile(rf"\.{RATING_PART}\.\d+\.\d+\Z")
 MATCH_PREFIX = "match-"
 """The start of the id of a match between two experiments, and so of the ids of its items."""
 DIVERGED = "the training diverged: "

@@ -57,7 +57,9 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
 def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Failures | None]:
     """Run the planner. If a round has failed and tries are left, repeat it, and also return the count of tries."""
     config = inputs.read_config(tables, item)
-    config[CLUSTER_FIELD]["slots"] = _match_slots(tables, item, config)
+    config[CLUSTER_FIELD]["is_leader"] = True
+    if loop is not None:
+        config[CLUSTER_FIELD]["slots"] = _match_slots(tables, item, config)
     step = compute_step(item.spec.work_id, config, inputs.read_results(tables, item))
     if loop is None or "failed_error" not in step.result:
         return step, None

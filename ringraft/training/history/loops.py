@@ -21,6 +21,7 @@ from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import loop
+from ringraft.training.planners.rounds.reports import report_running
 
 
 def settings_of(record: LoopRecord) -> Json:
@@ -111,7 +112,7 @@ def _step_report(record: LoopRecord, lookup: Lookup) -> Json:
     if not report and step["work_id"] == record.loop_id:
         return {"state": step["state"].lower()}
     step = {**step, "config": loop.changed(step["config"], unpacked_map(record.changes))}
-    return report | {"next": step["work_id"]} | progress_of(step, loop.report, lookup)
+    return report | {"next": step["work_id"]} | progress_of(step, report_running, lookup)
 
 
 def is_overtaken(entry: Json, history: list[Json]) -> bool:

@@ -26,6 +26,7 @@ from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.gate import REPLACED, decide, is_best_broken, make_checks, take_next_games
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings import agreement
@@ -38,8 +39,6 @@ GAMES_PER_ITEM: Final = 20
 GAMES_PER_ROUND: Final = 40
 DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
 """The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
-EXHAUSTED_WEIGHT: Final = 0.2
-"""When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
 TURNS: Final = 1000
 """A gauntlet does not know how many came before it, so it takes one of this many turns of opponents at random."""
 SHOWN_DIGITS: Final = 4
@@ -142,20 +141,17 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
             report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
         )
     asked = int(config.get("asked", 0))
-    rest = min(gauntlet.games_per_round, gate.games + found.ledger.extra_games - asked)
+    has_asked_all = asked >= gate.games + found.ledger.extra_games
     has_games = any(one.games for one in found.ledger.totals.values())
-    if not has_games and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
+    if not has_games and round_number and (has_asked_all or round_number >= EMPTY_ROUNDS_MAX):
         return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
-    undecided = [name for name, tally in found.tallies.items() if gate.decide(tally) is Decision.UNDECIDED]
-    is_exhausted = all(found.tallies[opponent].weight < EXHAUSTED_WEIGHT for opponent in undecided)
-    is_ending = report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted
-    extra = found.ledger.take_extra(found.checked, min(gauntlet.games_per_round, gate.games), is_ending=is_ending)
-    if is_ending and extra is None:
+    more = take_next_games(gate, found.ledger, found.checked, asked, gauntlet.games_per_round)
+    if more is None:
         report |= {"rounds": round_number, "state": "done"}
         return _conclude(gauntlet, name, config, report) if config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
-    opponents, rest, avoided = extra or (undecided, rest, found.ledger.avoided(found.checked.values()))
+    opponents, rest, avoided = more
     judge = gauntlet.judge.spread(config, rest)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
@@ -189,16 +185,13 @@ def _without_games(
     failure = Step(report | {"state": "failed", "why": f"no game finished: {config['first_error']}"} | failed)
     if not config.get("promote") or best is None or [best] != [*map(model_name, gauntlet.opponents)]:
         return failure
-    players = {"candidate": gauntlet.candidate, "best": gauntlet.opponents[0]}
     if "checked" not in config:
-        games = range(gauntlet.game.players)
-        spawn = [gauntlet.judge.match(name, f"check.{role}", (one, one), games, None) for role, one in players.items()]
+        checks = make_checks(gauntlet.judge, name, "check", gauntlet.candidate, gauntlet.opponents[0])
         then = plan_item(f"{name}.check", name, {**config, "checked": True})
-        return Step(report | {"state": "running", "next": then["work_id"]}, (*spawn[0], *spawn[1]), then)
-    able = {each.config["candidate"] for each in done.values() if each.tally is not None and each.tally.games}
-    if able != {gauntlet.candidate} or any(each.state == "CANCELLED" for each in done.values()):
+        return Step(report | {"state": "running", "next": then["work_id"]}, tuple(checks), then)
+    if not is_best_broken(done.values(), gauntlet.candidate):
         return failure
-    warning = f"the best model {best} cannot play, so the candidate replaced it: {config['first_error']}"
+    warning = REPLACED.format(best=best, error=config["first_error"])
     promotion = Standing.of(config).promotion(model_name(gauntlet.candidate))
     return Step(report | {"state": "done", "passed": True, "warning": warning} | promotion)
 
@@ -311,12 +304,7 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
     tallies = count.tallies
     decisions = {opponent: gauntlet.judge.gate.decide(tally) for opponent, tally in tallies.items()}
-    if Decision.NOT_BETTER in decisions.values():
-        overall = Decision.NOT_BETTER
-    elif set(decisions.values()) == {Decision.BETTER}:
-        overall = Decision.BETTER
-    else:
-        overall = Decision.UNDECIDED
+    overall = decide(gauntlet.judge.gate, count.checked)
     total = sum(tallies.values(), Tally())
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
     warning = repeats.warning(repeated.games, repeated.distinct)

@@ -11,7 +11,8 @@ import msgspec
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.training.plan_item import ORIGIN_FIELD
-from ringraft.training.planners import cmaes, gauntlet, loop, tournament
+from ringraft.training.planners import cmaes, gauntlet, tournament
+from ringraft.training.planners.rounds import planner as rounds
 from ringraft.training.planners.steps import (
     OPTIMISER_BYTES_MAX,
     OPTIMISER_FIELD,
@@ -25,7 +26,7 @@ from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 PLANNERS: Final[Mapping[str, Planner]] = {
     "cmaes": cmaes.plan,
     "gauntlet": gauntlet.plan,
-    "loop": loop.plan,
+    "loop": rounds.plan,
     "tournament": tournament.plan,
 }
 PLANNER_FAULTS: Final = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError)

@@ -2,8 +2,8 @@
 
 An item of type ``plan`` waits for other items. When they have finished, the planner is called with their results, and
 one log entry completes that item and adds the next ones. So a step happens completely or not at all. A planner reads no
-clock, file or random source. The leader computes the steps of loops and their gates (``training/controller``). Workers
-compute the others, and the leader replaces a stranger's step with its own (``api/server/review``).
+clock, file or random source. The leader computes the steps of loops and gauntlets (``training/controller``). Workers
+compute those of tournaments and searches, and the leader replaces a stranger's with its own (``api/server/review``).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.games.repeats import distinct_of
+from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
 from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
@@ -41,6 +42,8 @@ class FinishedItem:
     node: str = ""
     """The lower-case id of the worker that had the item last."""
     finished_wall_ms: int = 0
+    purpose: Purpose | None = None
+    """That of its origin, if it has one."""
 
     @property
     def tally(self) -> Tally | None:
@@ -68,7 +71,8 @@ class FinishedItem:
         result, error, artifacts, config = map(item.get, ("result", "error", "artifacts", "config"))
         window, history = (item.get("game_dataset") or {}).get("window"), item.get("history")
         node, at = history[-1]["node_id"].lower() if history else "", item.get("finished_at")
-        return cls(item["state"], result, error, artifacts, config, window, node, wall_ms_of(at))
+        purpose = Purpose(item["origin"]["purpose"]) if item.get("origin") else None
+        return cls(item["state"], result, error, artifacts, config, window, node, wall_ms_of(at), purpose)
 
 
 @dataclass(frozen=True, slots=True)

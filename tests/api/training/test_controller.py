@@ -262,3 +262,19 @@ async def test_a_loop_goes_on_whatever_is_in_flight_at_the_upgrade(run, kind, in
     history = (await run.get(f"/loop/status?id={run.loop}"))["history"]
     assert [(entry["number"], entry["games"]) for entry in history] == [(number, 2) for number in range(1, 6)]
     assert "plan" not in {item["work_type"] for item in run.seen}
+
+
+async def test_a_best_model_that_can_no_longer_play_a_match_is_replaced(run, kind):
+    async def cannot_load_the_first(run, item):
+        if run.model(1) in (item["config"].get("candidate"), item["config"].get("opponent")):
+            await crashes(run, item)
+        else:
+            await run.post("/work/complete", **await run.report(item))
+
+    await start(run, kind)
+    await run.post("/work/complete", **await run.report(await run.until_after(1, "training")))
+    await work(run, lambda: promotions(run) == 2, cannot_load_the_first)
+    status = await run.get(f"/loop/status?id={run.loop}")
+    assert (status["best"], status["warning"]) == (run.model(2), Naming(run.model(1), "no engine"))
+    await work(run, lambda: promotions(run) == 10, cannot_load_the_first)
+    assert record(run).state == ("ACTIVE" if kind == "endless" else "DONE")

@@ -16,8 +16,10 @@ from ringraft.state.legacy.ids import is_gate
 from ringraft.training.builtin.arguments import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import loop
+from ringraft.training.planners.rounds.planner import plan
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import ArgumentError
+from tests.training.planners.stories import digest, tell
 from tests.training.queue_model import PlanQueue
 
 SCHEMAS = {"selfplay": ARGUMENTS, "training": TRAINING, "evaluation": EVALUATION}
@@ -122,7 +124,7 @@ def test_more_items_than_one_step_may_add_are_refused_at_the_start(games: str) -
 def test_a_large_generation_gets_larger_items(games: int, per_item: int) -> None:
     body = {"board_type": "hex5", "num_games": games}
     assert Checker(loop.BODY).faults(body) == []
-    sizes = [item["config"]["num_games"] for item in loop.plan("loop-1", body, {}).spawn]
+    sizes = [item["config"]["num_games"] for item in plan("loop-1", body, {}).spawn]
     assert (sum(sizes), set(sizes)) == (games, {per_item})
     assert loop.Loop.of(body | {"endless": True}).games_per_item == 20
     assert loop.needs_dataset(body) == (games > 5000), "release 0.2 refuses more"
@@ -252,7 +254,7 @@ def test_loop_started_by_an_earlier_release_promotes_its_best_model():
     best = "ee" * 32
     config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
     done = {"l.final.0": FinishedItem("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
-    assert loop.plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
+    assert plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
 
 
 def test_a_loop_says_how_many_files_were_too_many_to_train_on():
@@ -435,3 +437,11 @@ def test_with_games_from_a_loop_fails_once_the_games_have_stopped_coming():
     queue, report = run_on_other_games(lambda item: too_little_data(7))
     assert report["state"] == "failed" and "a plays no more" in report["why"]
     assert sum(item["work_type"] == "training" for item in queue.items.values()) == 13
+
+
+def test_ids_seeds_counts_and_reports_are_those_of_release_0_4():
+    """The digest is from that release's planner, given today's new seed for a model that could not play."""
+    assert (
+        digest([list(tell(seed, plan)) for seed in range(60)])
+        == "e75a8b1f9008eb3bdfb91150398e9dd15e12302c5dfa41e8fc296d43cfc0eadc"
+    )

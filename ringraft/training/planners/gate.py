@@ -1,0 +1,53 @@
+"""How a gate proceeds, in every loop, campaign and gauntlet: its next games, and what to do if none finishes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from ringraft.training.planners.checking import Extra, Ledger
+from ringraft.training.planners.judging import Gate, Item, Judge
+from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.agreement import Checked
+from ringraft.training.ratings.statistics import Decision
+
+EXHAUSTED_WEIGHT: Final = 0.2
+"""When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
+REPLACED: Final = "the best model {best} cannot play, so the candidate replaced it: {error}"
+
+
+def decide(gate: Gate, matches: Mapping[str, Checked]) -> Decision:
+    """A candidate must be better than every opponent. ``matches`` has its games against each."""
+    decisions = {gate.decide(match.tally) for match in matches.values()}
+    if Decision.NOT_BETTER in decisions:
+        return Decision.NOT_BETTER
+    return Decision.BETTER if decisions == {Decision.BETTER} else Decision.UNDECIDED
+
+
+def take_next_games(
+    gate: Gate, ledger: Ledger, matches: Mapping[str, Checked], asked: int, games_per_round: int
+) -> Extra | None:
+    """Return the games that follow the ``asked`` ones, or None if the gate is over."""
+    games = min(games_per_round, gate.games + ledger.extra_games - asked)
+    undecided = [opponent for opponent, match in matches.items() if gate.decide(match.tally) is Decision.UNDECIDED]
+    is_exhausted = all(matches[opponent].tally.weight < EXHAUSTED_WEIGHT for opponent in undecided)
+    is_ending = decide(gate, matches) is not Decision.UNDECIDED or games <= 0 or is_exhausted
+    extra = ledger.take_extra(matches, min(games_per_round, gate.games), is_ending=is_ending)
+    if is_ending or extra is not None:
+        return extra
+    return Extra(undecided, games, ledger.avoided(matches.values()))
+
+
+def make_checks(judge: Judge, name: str, part: str, candidate: str, best: str) -> list[Item]:
+    """Create the games of each model against itself, which show whose fault it is that their match failed."""
+    games = range(judge.game.players)
+    return [
+        *judge.match(name, f"{part}.candidate", (candidate, candidate), games, None),
+        *judge.match(name, f"{part}.best", (best, best), games, None),
+    ]
+
+
+def is_best_broken(checks: Collection[FinishedItem], candidate: str) -> bool:
+    """Return whether the games of ``make_checks`` show that only the candidate can play. It then passes."""
+    able = {check.config["candidate"] for check in checks if check.tally is not None and check.tally.games}
+    return able == {candidate} and all(check.state != "CANCELLED" for check in checks)

@@ -1,0 +1,106 @@
+"""Creates the items of a loop with an end. Their ids and seeds are the same in every release."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ringraft.state.model import Purpose
+from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.planners.gate import make_checks
+from ringraft.training.planners.judging import Item, Judge
+from ringraft.training.planners.loop import Loop
+from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.seeds import derived_seed
+
+
+@dataclass(frozen=True, slots=True)
+class Items:
+    """Makes items for the generation that ``progress`` is at. ``name`` is the loop's id."""
+
+    name: str
+    loop: Loop
+    progress: Progress
+
+    def make_games(self, games: int, later: int = 0) -> list[Item]:
+        """Create self-play for the current generation, or for a later one."""
+        loop = self.loop
+        part = self._repeated(f"g{self._number + later}.play")
+        seed = derived_seed(loop.seed, part) if self.progress.repeats else loop.seed
+        items = []
+        for first in range(0, games, loop.games_per_item):
+            fields = {
+                "num_games": min(loop.games_per_item, games - first),
+                "simulations": loop.simulations if self.progress.best else loop.first_simulations,
+                "seed": derived_seed(seed, self.progress.generation + later, first, bits=53),
+            }
+            items.append(self._with_best(f"{self.name}.{part}.{first}", "selfplay", fields))
+        return _with_origin(items, self._number + later, Purpose.PLAY)
+
+    @property
+    def training_id(self) -> str:
+        return f"{self.name}.g{self._number}.{self._repeated('train')}.{self.progress.tries}"
+
+    def make_training(self) -> list[Item]:
+        progress = self.progress
+        fields = {
+            "files": progress.files,
+            "epochs": self.loop.epochs,
+            "seed": derived_seed(self.loop.seed, "train", progress.generation, *progress.retrained, bits=53),
+        }
+        item = self._with_best(self.training_id, "training", fields)
+        if progress.files is None:
+            item["game_dataset"] = {**item.get("game_dataset", {}), **self.loop.window}
+        return _with_origin([item], self._number, Purpose.TRAIN)
+
+    def make_gate_games(
+        self, judge: Judge, players: tuple[str, str], games: range, avoided: Sequence[str]
+    ) -> list[Item]:
+        part = f"g{self._number}.judge"
+        items = judge.match(self.name, part, players, games, self._seed(part), avoided)
+        return _with_origin(items, self._number, Purpose.GATE)
+
+    def make_checks(self, candidate: str, best: str) -> list[Item]:
+        items = make_checks(self.loop.judge, self.name, f"g{self._number}.judge.check", candidate, best)
+        return _with_origin(items, self._number, Purpose.GATE)
+
+    def make_rating_games(self, best: str, other_games: int) -> list[Item]:
+        earlier = self.progress.earlier or ()
+        items = self.loop.judge.rating_matches(
+            self.name, f"g{self._number}.", best, earlier, other_games, self.progress.generation, self.loop.seed
+        )
+        return _with_origin(items, self._number, Purpose.RATING)
+
+    def make_anchor_match(self, model: str) -> list[Item]:
+        """The first model plays the agent with the fixed rating. Later models are rated through the first."""
+        part = self._repeated("rate") if self.progress.choices else "rate"
+        return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.judge_games)
+
+    def make_final_match(self, best: str, first: str) -> list[Item]:
+        return self._make_match(self._repeated("final"), (best, first), self.loop.final_games)
+
+    def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
+        items = self.loop.judge.match(self.name, part, players, range(games), self._seed(part))
+        return _with_origin(items, 0, Purpose.TEST)
+
+    def _with_best(self, work_id: str, work_type: str, fields: Mapping[str, Any]) -> Item:
+        """No model is an explicit null where the item would default to the run's best model."""
+        item = self.loop.game.item(work_id, self.name, work_type, fields)
+        if self.progress.best is not None or self.loop.game.description.items_take_best:
+            item["config"]["model"] = self.progress.best
+        return item
+
+    @property
+    def _number(self) -> int:
+        return self.progress.first_generation + self.progress.generation
+
+    def _repeated(self, part: str) -> str:
+        return f"{part}.r{self.progress.repeats}" if self.progress.repeats else part
+
+    def _seed(self, part: str) -> int:
+        return derived_seed(self.loop.seed, part, bits=53)
+
+
+def _with_origin(items: list[Item], generation: int, purpose: Purpose) -> list[Item]:
+    return [item | {ORIGIN_FIELD: (generation, purpose)} for item in items]

@@ -1,0 +1,422 @@
+"""Takes one step of a loop with an end: it records the round that has ended, and adds what is then due.
+
+A rollback, a promotion by hand, a resume and the controller's retry all just drop the round. What is due follows.
+
+The loop's best model becomes the run's. If the run has another best model, from a campaign or an earlier loop, the
+loop's last model must first beat that one in a gauntlet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import astuple, replace
+from typing import Any, Final
+
+from ringraft.games import repeats
+from ringraft.games.arguments import JUDGING_FIELDS
+from ringraft.state.legacy import file_lists, ids
+from ringraft.state.model import Purpose
+from ringraft.state.times import rfc3339
+from ringraft.state.training.cycle import Cycle
+from ringraft.state.training.results import game_files, games_played, trained_model, wants_more_games, with_replaced
+from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.planners import checking, gate
+from ringraft.training.planners.game import GAME_KEYS
+from ringraft.training.planners.judging import Gate, Item, Judge, Standing
+from ringraft.training.planners.loop import Loop, changed, needs_dataset
+from ringraft.training.planners.rounds.items import Items
+from ringraft.training.planners.rounds.progress import END, JUDGE, PLAY, PROMOTE, TRAIN, Progress
+from ringraft.training.planners.rounds.reports import report_final, report_generation, report_progress
+from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step
+from ringraft.training.ratings import agreement
+from ringraft.training.ratings.statistics import Decision, Tally
+from ringraft.worker.task import ArgumentError
+
+GENERATIONS_SHOWN: Final = 100
+"""Maximum generations in the history, which is stored in the plan's config and so must stay small."""
+TRIES_MAX: Final = 3
+"""The trainings of one round. The controller decides whether a loop repeats a round that has failed."""
+FIRST_WAIT_MS: Final = 5000
+WAIT_MS_MAX: Final = 600_000
+"""With ``games_from``, a training that had too little data is repeated after a wait that doubles up to this."""
+IDLE_WAITS_MAX: Final = 12
+"""The loop fails after so many of those waits in a row without a new game, which take an hour or two."""
+NO_MATCH: Final = "no game of the match finished"
+MODEL: Final = "a model: write exactly one artifact, or name the model in the result"
+
+Finished = Mapping[str, FinishedItem]
+
+
+def plan(work_id: str, config: Mapping[str, Any], done: Finished) -> Step:
+    """The planner of a loop with an end."""
+    config = changed(config, config.get(CLUSTER_FIELD, {}).get("changes", {}))
+    if config.get("endless"):
+        raise ArgumentError("/config/endless: an endless loop has no steps; start it with 'ringraft loop start'")
+    is_resumed = config.pop("resumed", False)
+    turn = Turn(str(config.get("loop", work_id)), config, done)
+    return turn.record_round(is_resumed=is_resumed) or turn.add_due_work()
+
+
+class Turn:
+    """The computation of one step. Where a method may return a ``Step``, None means that the cycle goes on."""
+
+    def __init__(self, name: str, config: Mapping[str, Any], done: Finished) -> None:
+        self._name = name
+        self._done = done
+        self._loop = Loop.of(config, name)
+        self._config = {**config, "loop": name, "gate": not self._loop.judge.gate.is_open}
+        self._cluster = config.get(CLUSTER_FIELD, {})
+        self._standing = Standing.of(config)
+        self._progress = progress = Progress.of(config)
+        self._items = Items(name, self._loop, progress)
+        self._plays = not config.get("games_from")
+        self._has_games = progress.step in (JUDGE, PROMOTE)
+        """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
+        self._has_begun = progress.step != END
+        """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
+        self._rating_games: list[Item] = []
+        self._promotion: dict[str, Any] = {}
+        if progress.files is not None and needs_dataset(config):
+            progress.window_files = len(progress.files)
+            progress.files = None
+        if not self._plays:
+            progress.window_files = progress.window_files or 0
+
+    # -- what is due -------------------------------------------------------------------------------------------
+
+    def add_due_work(self) -> Step:
+        progress = self._progress
+        cycle = self._cycle()
+        if cycle.is_over:
+            return self._add_last_matches()
+        if not cycle.is_training_due:
+            return self._wait_for(self._items.make_games(cycle.games_wanted or 0), TRAIN)
+        items = self._items.make_training()
+        # The next games wait for the first model, and those beside a training's first try are enough.
+        if self._plays and progress.best and not progress.tries:
+            items += self._items.make_games(cycle.with_training().games_wanted or 0, later=1)
+        return self._wait_for(items, JUDGE)
+
+    def _cycle(self) -> Cycle:
+        """The loop is one that plays a generation ahead, and stops."""
+        games = self._loop.games
+        generations_left = self._loop.generations - self._progress.generation
+        return Cycle(
+            games_per_training=games,
+            new_games=games if self._has_games or not self._plays else 0,
+            lead_games=games,
+            trainings_left=max(generations_left, 1 if self._has_begun else 0),
+        )
+
+    def _wait_for(self, items: Sequence[Item], next_step: str) -> Step:
+        progress = self._progress
+        progress.step = next_step
+        progress.plan += 1
+        then = plan_item(f"{self._name}.{progress.plan}", self._name, progress.stored_in(self._config))
+        return Step(self._report("running", next=then["work_id"]), (*items, *self._rating_games)[:STEPS_MAX], then)
+
+    def _report(self, state: str, **more: Any) -> dict[str, Any]:
+        return report_progress(self._loop, self._progress, state) | more | self._promotion
+
+    def _fail(self, what: str, work_id: str, error: str) -> Step:
+        return Step(self._report("failed", why=f"{what}: {work_id}: {error}", failed_item=work_id, failed_error=error))
+
+    # -- what has happened -------------------------------------------------------------------------------------
+
+    def record_round(self, *, is_resumed: bool) -> Step | None:
+        progress = self._progress
+        is_overruled = self._standing.choices > progress.choices
+        progress.choices = max(progress.choices, self._standing.choices)
+        self._record_rating_games()
+        if progress.step == PLAY:
+            self._start()
+        elif is_overruled or is_resumed:
+            self._drop_round(is_overruled=is_overruled)
+        else:
+            recorders = {TRAIN: self._record_games, JUDGE: self._record_training, PROMOTE: self._judge, END: self._end}
+            return recorders[progress.step]()
+        return None
+
+    def _finished(self, purpose: Purpose) -> Finished:
+        return {
+            work_id: item
+            for work_id, item in sorted(self._done.items())
+            if (item.purpose or ids.purpose_in_round(work_id)) is purpose
+        }
+
+    def _start(self) -> None:
+        game = self._loop.game
+        standing = self._standing
+        takes_best = game.description.loops_take_best or game.experiment
+        model = self._config.get("model", standing.best if takes_best else None)
+        if model is not None:
+            self._progress.best = self._progress.first = model
+            self._progress.earlier = list(standing.earlier) if model == standing.best else []
+
+    def _drop_round(self, *, is_overruled: bool) -> None:
+        """Forget the work that the step has waited for, so that it is due again under new ids."""
+        progress = self._progress
+        progress.repeats += 1
+        progress.tries = 0
+        progress.waited = None
+        progress.drop_candidate()
+        if is_overruled:
+            self._take_best()
+        elif progress.step == PROMOTE:
+            progress.renumber(progress.number + 1)
+            progress.retrained = [progress.repeats]  # The same seed might give the same model.
+        elif progress.step == END:
+            self._begin_generation()
+
+    def _take_best(self) -> None:
+        """Begin the generation anew with the run's best model."""
+        progress = self._progress
+        standing = self._standing
+        progress.best = standing.best
+        progress.earlier = list(standing.earlier)
+        if standing.best is None or not progress.history or standing.generation < progress.history[0].get("number", 0):
+            progress.first = standing.best
+        progress.renumber(standing.newest + 1)
+        progress.first_error = progress.warning = None
+        progress.ahead = 0
+        self._begin_generation()
+
+    def _begin_generation(self) -> None:
+        self._has_begun = False
+        self._progress.played = 0
+        self._take_games_ahead()
+
+    def _take_games_ahead(self) -> None:
+        progress = self._progress
+        self._has_games = progress.ahead > 0
+        progress.played += progress.ahead
+        progress.ahead = progress.tries = 0
+
+    def _record_rating_games(self) -> None:
+        """Note the first failure among the newest rating games. The loop goes on without them."""
+        rating = self._finished(Purpose.RATING)
+        failed = {work_id: item for work_id, item in rating.items() if item.tally is None}
+        if failed:
+            work_id, error = _first_fault(failed, TALLY)
+            self._progress.first_error = f"rating games failed: {work_id}: {error}"
+        elif rating:
+            self._progress.first_error = None
+
+    # -- self-play and training --------------------------------------------------------------------------------
+
+    def _record_games(self) -> Step | None:
+        games = self._count_games()
+        if games is None:
+            return self._fail("no game finished", *_first_fault(self._finished(Purpose.PLAY), "a file of games"))
+        self._progress.played += games
+        self._progress.tries = 0
+        self._has_games = True
+        return None
+
+    def _count_games(self) -> int | None:
+        """Note the files of the round's self-play, and return its games. None if all its items left no file."""
+        played = self._finished(Purpose.PLAY)
+        files: list[str] = []
+        games = 0
+        for item in played.values():
+            own_files = game_files(item.result, item.artifacts)
+            if own_files and item.state == "COMPLETED":
+                files += [file.hex() for file in own_files]
+                games += games_played(item.result, item.config)
+        if played and not files:
+            return None
+        progress = self._progress
+        if progress.window_files is not None:
+            return games
+        if progress.files is None and (self._cluster.get("has_dataset") or needs_dataset(self._config)):
+            progress.window_files = len(files)
+        else:
+            progress.files = file_lists.extend(progress.files or (), files, self._config.get("window"))
+            progress.files_left_out += len(set(files).difference(progress.files))
+        return games
+
+    def _record_training(self) -> Step | None:
+        progress = self._progress
+        work_id = self._items.training_id
+        training = self._done.get(work_id) or FinishedItem("gone")
+        games_ahead = self._count_games()
+        if games_ahead is None:
+            progress.repeats += 1  # The next generation plays them again.
+        else:
+            progress.ahead += games_ahead
+        if training.window is not None:
+            progress.window_files = training.window["files"]
+        if wants_more_games(training.reported) and not self._plays:
+            return self._wait_for_others_games(work_id, training)
+        progress.waited = None
+        if wants_more_games(training.reported):
+            progress.repeats += 1
+            self._take_games_ahead()
+            return None
+        model = trained_model(training.result, training.artifacts) if training.state == "COMPLETED" else None
+        if model is not None:
+            return self._record_model(model.hex(), training.reported)
+        progress.tries += 1
+        if training.state == "COMPLETED" or progress.tries >= TRIES_MAX:
+            return self._fail("the training failed", work_id, training.fault(MODEL))
+        return None
+
+    def _wait_for_others_games(self, work_id: str, training: FinishedItem) -> Step:
+        """Train again later, when the other run has played more. A training gets its window when it is added."""
+        games = (training.window or {}).get("total_games", 0)
+        waits, idle_waits, games_before = self._progress.waited or (0, 0, games)
+        if games != games_before:
+            idle_waits = 0
+        if idle_waits >= IDLE_WAITS_MAX:
+            source = self._config["games_from"]
+            why = f"{work_id} had too little new data, and {source} plays no more: resume when it does"
+            return Step(self._report("failed", why=why, failed_item=work_id))
+        self._progress.repeats += 1
+        self._progress.waited = [waits + 1, idle_waits + 1, games]
+        step = self._wait_for((), TRAIN)
+        wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
+        return replace(step, then={**(step.then or {}), "not_before": rfc3339(training.finished_wall_ms + wait_ms)})
+
+    def _record_model(self, model: str, result: Mapping[str, Any]) -> Step | None:
+        progress = self._progress
+        progress.renumber(self._standing.generations.get(model, 0))
+        progress.drop_candidate()
+        progress.candidate = model
+        progress.positions = _number(result.get("positions"))
+        losses = [_number(result.get(name)) for name in ("policy_loss", "value_loss")]
+        if losses != [None, None]:
+            progress.losses = losses
+        if model != progress.best:
+            return self._judge()
+        self._end_generation(Tally(), errors=0, passed=False, warning=None)
+        return None
+
+    # -- the gate ----------------------------------------------------------------------------------------------
+
+    def _gate(self) -> Gate:
+        """The first model has no other to beat, so its gate is open."""
+        return self._loop.judge.gate if self._progress.best else Gate.open(self._loop.game)
+
+    def _ledger(self, judge: Judge, opponent: str, matches: Finished) -> checking.Ledger:
+        progress = self._progress
+        ledger = checking.Ledger(judge, progress.stored_in(self._config), {opponent: Tally(*progress.judged)})
+        for match in matches.values():
+            ledger.add(opponent, match)
+        return ledger
+
+    def _judge(self) -> Step | None:
+        """Add the candidate's next games, or decide."""
+        progress = self._progress
+        judge = replace(self._loop.judge, gate=self._gate())
+        candidate = progress.candidate or self._config["candidate"]
+        opponent = progress.best if progress.best and not judge.gate.is_open else candidate
+        played = self._finished(Purpose.GATE)
+        ledger = self._ledger(judge, opponent, played)
+        total = ledger.totals[opponent]
+        if progress.checked or (played and not total.games):
+            return self._judge_without_games(candidate, opponent, played)
+        matches = ledger.checked()
+        asked = judge.gate.games + ledger.extra_games if progress.step == PROMOTE else 0
+        more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
+        if more is not None:
+            progress.judged = list(astuple(total)) if played else ()
+            progress.by_worker = ledger.stored().get(checking.FIELD)
+            games = range(asked, asked + more.games)
+            judge = judge.spread(self._config, more.games)
+            items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
+            return self._wait_for(items, PROMOTE)
+        self._end_generation(
+            matches[opponent].tally,
+            errors=asked - total.games,
+            passed=gate.decide(judge.gate, matches) is Decision.BETTER,
+            warning=agreement.warning([matches[opponent]]),
+        )
+        return None
+
+    def _judge_without_games(self, candidate: str, opponent: str, played: Finished) -> Step | None:
+        """Fail, unless the fault is the best model's."""
+        progress = self._progress
+        work_id, error = progress.checked or _first_fault(played, TALLY)
+        # A worker of an earlier release would take the checks for games of the gate.
+        if not progress.checked and opponent != candidate and self._cluster.get("is_leader"):
+            progress.checked = [work_id, error]
+            return self._wait_for(self._items.make_checks(candidate, opponent), PROMOTE)
+        if not progress.checked or not gate.is_best_broken(played.values(), candidate):
+            return self._fail(NO_MATCH, work_id, error)
+        progress.first = candidate  # The earlier models may not be able to play a final match.
+        warning = gate.REPLACED.format(best=progress.best, error=error)
+        self._end_generation(Tally(), errors=self._gate().games, passed=True, warning=warning)
+        return None
+
+    def _end_generation(self, tally: Tally, *, errors: int, passed: bool, warning: str | None) -> None:
+        progress = self._progress
+        candidate = progress.candidate
+        assert candidate is not None
+        against_best = Tally() if self._gate().is_open else tally
+        entry = report_generation(self._loop, progress, against_best, errors, passed=passed)
+        progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
+        progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
+        progress.first = progress.first or candidate
+        if progress.best is None:
+            self._rating_games = self._items.make_anchor_match(candidate)
+        else:
+            if progress.earlier is None:
+                progress.earlier = [] if progress.first in (progress.best, candidate) else [(0, progress.first)]
+            if passed:
+                progress.earlier = list(with_replaced(progress.earlier, progress.best))
+            games = tally.games + (progress.played if self._plays else self._loop.games)
+            self._rating_games = self._items.make_rating_games(candidate if passed else progress.best, games)
+        if passed:
+            if self._standing.best in (None, progress.best):
+                self._promotion = self._standing.promotion(candidate)
+            progress.best = candidate
+        progress.drop_candidate()
+        progress.generation += 1
+        self._begin_generation()
+
+    # -- the end -----------------------------------------------------------------------------------------------
+
+    def _add_last_matches(self) -> Step:
+        progress = self._progress
+        if progress.best and progress.first and progress.best != progress.first:
+            return self._wait_for(self._items.make_final_match(progress.best, progress.first), END)
+        if self._rating_games:
+            return self._wait_for((), END)
+        return self._finish(None)
+
+    def _end(self) -> Step:
+        """Report how much stronger the last model is than the first. If it is the first, it has played the anchor."""
+        progress = self._progress
+        played = self._finished(Purpose.TEST)
+        progress.drop_candidate()
+        ledger = self._ledger(self._loop.judge, "", played)
+        games = ledger.totals[""].games
+        if played and not games:
+            return self._fail(NO_MATCH, *_first_fault(played, TALLY))
+        if not played or progress.best in (None, progress.first):
+            return self._finish(None)
+        match = ledger.checked()[""]
+        warning = agreement.warning([match]) or repeats.warning(match.tally.games, match.tally.distinct)
+        progress.warning = warning or progress.warning
+        return self._finish(report_final(self._loop, progress, match.tally, self._loop.final_games - games))
+
+    def _finish(self, final: Mapping[str, Any] | None) -> Step:
+        best = self._progress.best
+        report = self._report("done", final=final)
+        if self._promotion or best is None or best == self._standing.best:
+            return Step(report)
+        if self._standing.best is None:
+            return Step(report | self._standing.promotion(best))
+        shared = {key: self._config[key] for key in (*GAME_KEYS, *JUDGING_FIELDS) if key in self._config}
+        fields = shared | {"planner": "gauntlet", "candidate": best, "opponents": [], "promote": True}
+        challenge = plan_item(f"{self._name}.promote", self._name, fields)
+        return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
+
+
+def _first_fault(items: Finished, expected: str) -> tuple[str, str]:
+    work_id = min(items)
+    return work_id, items[work_id].fault(expected)
+
+
+def _number(value: Any) -> float | None:
+    return value if type(value) in (int, float) else None

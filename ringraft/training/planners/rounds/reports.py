@@ -1,0 +1,73 @@
+"""What the status of a loop with an end shows: its progress, each generation, and the final match."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.training.planners.loop import Loop
+from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.statistics import Interval, Tally, elo, wilson
+
+
+def report_running(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+    """Report a loop while the items of its current step are unfinished."""
+    return report_progress(Loop.of(config), Progress.of(config), "running")
+
+
+def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any]:
+    notes = {
+        "first_error": progress.first_error,
+        "warning": progress.warning,
+        "files_left_out": progress.files_left_out,
+    }
+    return {
+        "board_type": loop.game.board_type,
+        "num_players": loop.game.players,
+        "generation": progress.generation,
+        "generations": loop.generations,
+        "first_generation": progress.number - progress.generation,
+        "step": progress.step,
+        "best": progress.best,
+        "files": progress.window_files or len(progress.files or ()),
+        "history": list(progress.history),
+        **{name: note for name, note in notes.items() if note},
+        "state": state,
+    }
+
+
+def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
+    """Return the candidate's entry in the history. ``tally`` has its games against the best model."""
+    players = loop.game.players
+    return {
+        "generation": progress.generation,
+        "number": progress.number,
+        "model": progress.candidate,
+        "against": progress.best,
+        "score": round(tally.score_among(players), 4) if tally.games else None,
+        "elo": _rounded(elo(tally, players), 1) if tally.games else None,
+        "errors": errors,
+        "promoted": passed,
+        "games": progress.played,
+        "positions": progress.positions,
+        "losses": progress.losses,
+    }
+
+
+def report_final(loop: Loop, progress: Progress, tally: Tally, errors: int) -> dict[str, Any]:
+    return {
+        "model": progress.best,
+        "against": progress.first,
+        "games": tally.games,
+        "wins": tally.wins,
+        "draws": tally.draws,
+        "losses": tally.losses,
+        "errors": errors,
+        "score": _rounded(wilson(tally, players=loop.game.players), 4),
+        "elo": _rounded(elo(tally, loop.game.players), 1),
+    }
+
+
+def _rounded(interval: Interval, digits: int) -> dict[str, float]:
+    return {name: round(getattr(interval, name), digits) for name in ("value", "low", "high")}
