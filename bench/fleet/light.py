@@ -71,7 +71,7 @@ class LightAttempt(Attempt):
     async def _run(self) -> None:
         services, executor = self._services, self._offered
         assert executor is not None and executor.resolve is not None and self._bundle is not None
-        CAUSE.set(self.work_id)
+        CAUSE.set(self.loop_id)
         self._log = mock.Mock()
         try:
             if await self._start() is not None:

@@ -19,6 +19,8 @@ from typing import Any, Final, NamedTuple
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.usage import SPAN_MAX_S
 from ringraft.state.model import LOOP_PREFIX
+from ringraft.state.records import ItemSpec
+from ringraft.state.training.loops import origin_of
 
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS sweep (name TEXT PRIMARY KEY, until_ms INTEGER, adopted_ms INTEGER, scanned_ms INTEGER);
@@ -73,7 +75,10 @@ _CANDIDATES: Final = (
     f"CASE WHEN key GLOB '{LOOP_PREFIX}*.*' OR work_type = 'training' THEN body ELSE x'' END FROM item "
     "WHERE work_type != 'plan' AND "
 )
-"""Plans always stay: the lists of loops and gauntlets, and the promotions, are read from them."""
+"""Plans always stay: the lists of loops and gauntlets, and the promotions, are read from them.
+
+The pattern only spares unpacking the items that no loop can have made.
+"""
 
 
 class Sweep(StrEnum):
@@ -132,15 +137,17 @@ class FoldTables:
             connection.execute("UPDATE sweep SET scanned_ms = :at WHERE scanned_ms > :at", {"at": oldest})
 
 
+def _is_made_by_loop(spec: ItemSpec) -> bool:
+    origin = origin_of(spec)
+    return origin is not None and bool(origin.loop) and spec.new.group is not None
+
+
 def _old(row: ArchiveRow) -> Old | None:
     """None if no sweep selects the item."""
     spec = item_of(row.body).spec if row.body else None
     if spec is not None and row.work_type == "training" and spec.new.class_key:
         return None
-    # Users may choose such names too, but their items have neither a campaign nor a parent.
-    loop_id = row.key.partition(".")[0]
-    is_named = loop_id.startswith(LOOP_PREFIX) and (row.group or "").partition(".")[0] == loop_id
-    if spec is None or not is_named or (spec.minted is None and spec.parent is None):
+    if spec is None or not _is_made_by_loop(spec):
         return Old(row.key, row.finished_wall_ms, None, row.work_type, row.state, 0, (Sweep.PRUNE,))
     sweeps = [Sweep.PRUNE]
     if row.state == "COMPLETED" and row.work_type in FOLDED_TYPES:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -17,7 +18,15 @@ LAST_REPORT_S: Final = 1.0
 """How long a stopping node tries to report."""
 
 CAUSE: ContextVar[str] = ContextVar("cause", default="")
-"""The id of the item for which the current task transfers files. It tells the loop that they count for."""
+"""The id of the loop for which the current task transfers files, if any."""
+
+
+def loop_id_of(item: Mapping[str, Any]) -> str:
+    """Return the loop of an item in the API's format, or an empty string. Older voters give no origins."""
+    if "origin" in item:
+        return item["origin"]["loop"] or ""
+    is_made_by_cluster = (item.get("parent") or "campaign" in item) and "added_by" not in item
+    return loop_id_in(item["work_id"].lower()) if is_made_by_cluster else ""
 
 
 class Traffic:
@@ -30,7 +39,7 @@ class Traffic:
         self._number = 0
 
     def count(self, *, in_bytes: int = 0, out_bytes: int = 0) -> None:
-        loop_id = loop_id_in(CAUSE.get().lower())
+        loop_id = CAUSE.get()
         is_listed = loop_id in self._counts or len(self._counts) < LOOPS_MAX
         counts = self._counts.setdefault(loop_id if is_listed else "", [0, 0])
         counts[0] += in_bytes

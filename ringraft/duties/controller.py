@@ -9,10 +9,11 @@ from typing import Final
 from ringraft.base.timeslice import yield_to_others
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.state.commands import Op, TakeStep
-from ringraft.state.model import Applied, Done, Rejected
+from ringraft.state.model import Applied, Done, Event, Rejected
 from ringraft.state.records import ACTIVE, AncestryRecord
 from ringraft.state.training.datasets import joined
 from ringraft.training.controller.run import decide
+from ringraft.training.plan_item import WORK_TYPE
 
 LOOK_S: Final = 1.0
 """The time between two rounds when nothing happens, which bounds how late a wait ends."""
@@ -31,7 +32,8 @@ class Controller(Duty):
         """The generations of each run when it last needed nothing, so that idle runs cost no time."""
 
     def applied(self, applied: Applied) -> None:
-        if self._replica.machine.tables.loops and any(event.type in WAKING_EVENTS for event in applied.events):
+        tables = self._replica.machine.tables
+        if (tables.loops or tables.indexes.steps) and any(map(_is_waking, applied.events)):
             self._woken.set()
 
     async def run(self) -> None:
@@ -66,5 +68,9 @@ class Controller(Duty):
         self._settled = {key: self._settled.get(key) for key in tables.ancestries}
         keys = {key for key, ancestry in tables.ancestries.items() if ancestry is not self._settled[key]}
         keys.update(loop.key for loop in tables.loops.values() if loop.state == ACTIVE)
-        keys.update(joined(*run) for run in tables.indexes.loop_steps)
+        keys.update(joined(*run) for run in tables.indexes.steps)
         return sorted(keys)
+
+
+def _is_waking(event: Event) -> bool:
+    return event.type in WAKING_EVENTS or (event.type == "WORK_ADDED" and event.data["work_type"] == WORK_TYPE)

@@ -406,7 +406,7 @@ def check_indexes(tables: Tables) -> None:
         *by_items,
         "campaign_items",
         "loop_items",
-        "loop_steps",
+        "steps",
         "follow_ups",
         "deciding_items",
         "restarted",

@@ -258,10 +258,20 @@ class Origin:
     """Where an item comes from. Only the cluster sets it, so no id that a user chooses has a meaning."""
 
     loop: str
-    """Empty for the games of a gauntlet outside any loop."""
+    """Empty for the items of a gauntlet outside any loop."""
     generation: int
     """The generation that the item plays for, trains or judges; 0 if it belongs to none."""
     purpose: Purpose
+
+
+@record
+class FailureCause:
+    """What a worker has found out about a training that failed."""
+
+    diverged: str | None = None
+    """If a loss was not finite: which one, and what to do."""
+    file: tuple[str, bytes] | None = None
+    """The name and the SHA-256 of the file of its window that it may have failed on."""
 
 
 @record

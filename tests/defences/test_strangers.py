@@ -42,8 +42,9 @@ def test_an_unrelated_item_leads_to_no_promotion(voter):
     spawn = [{"work_type": kind, "config": config, "target_node": "w9"} for kind, config in kinds.items()]
     errors = complete(voter, "unrelated", {}, spawn=spawn).refused(422, "invalid_field")["errors"]
     assert [one["pointer"] for one in errors] == ["/spawn/0", "/spawn/1", "/spawn/2"]
-    answer = complete(voter, "plan", gauntlet, result={"promote": {"model": EVIL, "over": None}}).ok()
-    assert {voter.item(name)["work_type"] for name in answer["spawned"]} == {"evaluation"}
+    tournament = {**HEX, "planner": "tournament", "agents": [EVIL, GOOD]}
+    answer = complete(voter, "plan", tournament, result={"promote": {"model": EVIL, "over": None}}).ok()
+    assert {voter.item(name)["work_type"] for name in answer["spawned"]} == {"tournament"}
     assert voter.get("n1", "/models/hex5_2p").body.get("model") is None
     for name in (answer["then"], *answer["spawned"]):
         voter.post("n1", "/work/cancel", {"work_id": name}).ok()

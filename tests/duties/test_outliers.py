@@ -47,11 +47,11 @@ class Leader:
         log = Log(self.queue)
         self.duty = Outliers(DutyContext(log, log, SimpleNamespace(), lambda: True), self.results)
 
-    async def watch(self, **items):
+    async def watch(self, group="g", **items):
         """Let each node play so many items, of which W3 loses all games. Return the problems."""
         for node in (node for node, count in items.items() for _ in range(count)):
             name = f"g.test.o0.{20 * next(self.numbers)}"
-            self.queue.done(ops.Add(new_item(name, work_type="evaluation", config=MATCH)))
+            self.queue.done(ops.Add(new_item(name, work_type="evaluation", config=MATCH, group=group)))
             play(self.queue, node, 0 if node == "W3" else sum(self.rng.random() < 2 / 3 for _ in range(20)))
             item = self.tables.items[name]
             await self.archive.store([to_row(item, self.queue.machine.pack(item))], [], 1)
@@ -82,6 +82,10 @@ async def test_an_outlier_is_listed_and_leaves_the_ratings_until_it_is_trusted(l
     assert (await leader.watch(w1=1), await leader.rated_games()) == ([], 340)
     assert [one.subject for one in await leader.watch(W3=4)] == ["W3"], "it is still watched"
     assert await leader.rated_games() == 340
+
+
+async def test_items_that_are_only_named_alike_are_not_compared(leader):
+    assert await leader.watch(group=None, w1=6, w2=6, W3=4) == []
 
 
 async def test_two_workers_that_disagree_are_listed_and_both_count(leader):

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringraft.api.server import rfc3339
 from ringraft.base import run_config
+from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.base.item_fields import (
     AMOUNT,
     ATTEMPTS,
@@ -111,6 +112,13 @@ GANG = Object(
 )
 
 
+SUSPECT = Object({"name": Field(String(255, 1), required=True), "sha256": Field(run_config.SHA256, required=True)})
+CAUSE = Object(
+    {
+        "diverged": Field(String(ERROR_CHARS_MAX), "Which loss was not finite."),
+        "file": Field(SUSPECT, "The file of its window that it may have failed on."),
+    }
+)
 CHECKPOINT = Object(
     {
         "serial": Field(Integer(1), "The checkpoint's sequence number within this attempt.", required=True),
@@ -250,6 +258,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
         "fail": _by_token(
             error=Field(String(limits.error_chars_max), "A human-readable message.", required=True),
             retryable=Field(Nullable(Boolean()), "If false, the item fails permanently. Default: true."),
+            cause=Field(CAUSE, "What the worker knows about a failed training. It shows among the run's problems."),
         ),
         "release": _by_token(),
         "checkpoint": _by_token(

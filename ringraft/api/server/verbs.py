@@ -49,7 +49,7 @@ from ringraft.state.commands import (
     SetPriority,
     Start,
 )
-from ringraft.state.model import Key, Limits, NewItem
+from ringraft.state.model import FailureCause, Key, Limits, NewItem
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import STAGE_TYPES
@@ -459,7 +459,13 @@ def _fail(body: Body, principal: Principal) -> Op:
         body["error"],
         body.get("retryable") is not False,
         principal.node_id,
+        _cause(body["cause"]) if "cause" in body else None,
     )
+
+
+def _cause(cause: Body) -> FailureCause:
+    file = cause.get("file")
+    return FailureCause(cause.get("diverged"), file and (file["name"], bytes.fromhex(file["sha256"])))
 
 
 def _release(body: Body, principal: Principal) -> Op:

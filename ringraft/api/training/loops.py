@@ -27,7 +27,7 @@ from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow, PlanSt
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.model import LOOP_PREFIX, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, DONE, CampaignOrder, EndlessOrder, LoopRecord, ShapeKey
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, CampaignOrder, EndlessOrder, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
@@ -110,11 +110,6 @@ class Loops(plans.Plans):
         if call.node.replica.machine.tables.version < CONTROLLER_SINCE:
             return add
         return replace(add, item=replace(add.item, origin=Origin(name, 0, Purpose.STEP)))
-
-    def _shapes(self, call: Call, config: Mapping[str, Any]) -> list[ShapeKey]:
-        """The leader takes the steps, so no worker needs to."""
-        step, *stages = super()._shapes(call, config)
-        return stages if call.node.replica.machine.tables.version >= CONTROLLER_SINCE else [step, *stages]
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
         names, kind = (

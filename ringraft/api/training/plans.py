@@ -47,6 +47,7 @@ from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import with_game
+from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
@@ -159,8 +160,9 @@ class Plans:
         """Return what a worker must offer to run the steps of this run, and each of its stages."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
-        step = plan_item("it", "it", {})
-        items = (call.service.submission.new_item(one, call.principal, "", []) for one in (step, *stages))
+        is_for_leader = self._kind.name in ("loop", "gauntlet") and tables.version >= CONTROLLER_SINCE
+        steps = [] if is_for_leader else [plan_item("it", "it", {})]
+        items = (call.service.submission.new_item(one, call.principal, "", []) for one in (*steps, *stages))
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:

@@ -33,6 +33,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
+from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.view import unpacked
 from ringraft.training import catalog
 from ringraft.training.campaign_view import MILLION, TRAINING, view
@@ -251,7 +252,7 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         fix = 'to promote every model that can play, use judge={"gate": false}'
         found.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
     elif order.games is not None and found[0] is None:
-        for work_type in ("plan", "evaluation"):
+        for work_type in ("evaluation",) if tables.version >= CONTROLLER_SINCE else ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
             found.append(why and f"the trained models cannot be evaluated, because {work_type} items cannot run: {why}")

@@ -12,6 +12,8 @@ _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
 _GENERATION = re.compile(r"loop-[^.]+\.g(\d{1,9})\.")
 _RATING = re.compile(r"\.rating\.\d+\.\d+\Z")
 _GATE = re.compile(r"(\.judge|(?<!\.test)\.o\d+)\.\d+\Z")
+_OF_PLAN = re.compile(r"(.+?)(?:\.m\d+)?\.(\d+)\Z")
+_OF_CAMPAIGN = re.compile(r"(c[0-9a-f]+)-[0-9a-f]+\Z")
 _ROUND_PART = re.compile(r"\.(play|train|judge)(\.r\d+)?\.\d+\Z")
 _ROUND_PURPOSES = {"play": Purpose.PLAY, "train": Purpose.TRAIN, "judge": Purpose.GATE}
 _PURPOSES = {"selfplay": Purpose.PLAY, "training": Purpose.TRAIN, "plan": Purpose.STEP, "evaluation": Purpose.TEST}
@@ -26,6 +28,18 @@ def generation_in(work_id: str) -> int:
     """Return the generation in an id, such as 4 for ``loop-3f9c.g4.train.0``; 0 if it has none."""
     match = _GENERATION.match(work_id)
     return int(match[1]) if match else 0
+
+
+def campaign_in(work_id: str) -> str:
+    """Return the part of an id that a campaign's items share, or an empty string."""
+    match = _OF_CAMPAIGN.match(work_id)
+    return match[1] if match else ""
+
+
+def match_in(work_id: str) -> tuple[str, int]:
+    """Return the part of an id that names a plan's match or tournament, if any, and the item's first game."""
+    match = _OF_PLAN.match(work_id)
+    return (match[1], int(match[2])) if match else ("", 0)
 
 
 def is_step(work_id: str) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, command, record
+from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, FailureCause, NewItem, Op, Since, command, record
 
 
 @command("add", is_keyed=True)
@@ -141,6 +141,7 @@ class Fail(Op):
     error: str
     retryable: bool = True
     holder: str | None = None
+    cause: Annotated[FailureCause | None, Since(9, is_hint=True)] = None
 
 
 @command("release")

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ringraft.state.model import NewItem, Rejected
+from ringraft.state.model import FailureCause, NewItem, Rejected
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import ClassKey, CopyRecord, End, Item, NodeRecord, ShapeKey, StateKey
@@ -129,7 +129,9 @@ class Questions(ABC):
         """None if the completion concerns only the queue."""
 
     @abstractmethod
-    def after_failure(self, item: Item, error: str, at: EntryContext) -> Mapping[RecordId, Any]:
+    def after_failure(
+        self, item: Item, error: str, cause: FailureCause | None, at: EntryContext
+    ) -> Mapping[RecordId, Any]:
         """The records to install with a failed attempt."""
 
     @abstractmethod

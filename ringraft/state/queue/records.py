@@ -12,10 +12,10 @@ from typing import Annotated, Any, NamedTuple
 
 import msgpack
 
+from ringraft.state.legacy import ids
 from ringraft.state.model import (
     FINAL,
     LEASED,
-    LOOP_PREFIX,
     PENDING,
     Compact,
     HistoryEntry,
@@ -180,7 +180,7 @@ class ItemSpec:
 
 
 FOR_LEADER_WALL_MS = 253_370_764_800_001
-"""A pending step of a loop has this ``wake_wall_ms`` in the year 9999, so that no worker gets it."""
+"""A pending step of a loop or a gauntlet has this ``wake_wall_ms`` in the year 9999, so that no worker gets it."""
 
 
 def is_for_leader(spec: ItemSpec) -> bool:
@@ -189,9 +189,15 @@ def is_for_leader(spec: ItemSpec) -> bool:
     return origin is not None and origin.purpose is Purpose.STEP
 
 
+def possible_loop_of(spec: ItemSpec) -> str:
+    """The loop in the item's origin. Without one, the loop that it belongs to if it is from before version 9."""
+    origin = spec.new.origin
+    return ids.loop_id_in(spec.id) if origin is None else origin.loop
+
+
 def is_of_loop(spec: ItemSpec) -> bool:
     """Whether this is self-play, a training or a match that a loop made for one worker. A user's item never is."""
-    if not spec.id.startswith(LOOP_PREFIX) or spec.added_by or (spec.parent is None and spec.minted is None):
+    if spec.added_by or (spec.parent is None and spec.minted is None) or not possible_loop_of(spec):
         return False
     return spec.new.work_type in ("selfplay", "training", "evaluation") and not spec.new.gang_size
 

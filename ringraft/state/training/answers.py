@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.state.legacy import ids
-from ringraft.state.model import NewItem, Purpose
+from ringraft.state.model import FailureCause, NewItem, Purpose
 from ringraft.state.queue.commands import Claim, Complete
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import Item, ShapeKey
@@ -18,6 +18,7 @@ from ringraft.state.training.campaigns import CampaignItemFactory, could_create_
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import cost, exclusion, health, play
+from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import (
     game_name,
     game_of,
@@ -31,7 +32,7 @@ from ringraft.state.training.games import (
     with_game,
     with_late_game,
 )
-from ringraft.state.training.loops import CONTROLLER_SINCE, loop_of, purpose_of
+from ringraft.state.training.loops import CONTROLLER_SINCE, loop_of, purpose_of, with_leader
 from ringraft.state.training.outliers import MATCH_TYPES, OUTLIER, is_outlier
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.results import RATING_GAMES_SINCE
@@ -50,6 +51,8 @@ class Answers(TrainingTables):
     def bound(self, new: NewItem) -> NewItem:
         if new.window is not None:
             new = with_window(self, new)
+        if new.work_type == PLAN_TYPE:
+            new = with_leader(self, new)
         return with_game(self, new) if self.games else new
 
     def bound_late(self, item: Item) -> Item:
@@ -58,7 +61,7 @@ class Answers(TrainingTables):
         return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:
-        return is_same_request(stored, asked)
+        return is_same_request(stored, asked if stored.origin is None else with_leader(self, asked))
 
     def may_outgrow(self, group: str, parent: str | None) -> bool:
         # A quick loop finishes more items than the limit within their retention.
@@ -88,8 +91,10 @@ class Answers(TrainingTables):
             return Completion(self, item, op)
         return Completion(self, item, op) if new.class_key and play.is_match(self, item) else None
 
-    def after_failure(self, item: Item, error: str, at: EntryContext) -> Mapping[RecordId, Any]:
-        return {**health.after_failure(self, item, error, at), **exclusion.after_failure(self, item)}
+    def after_failure(
+        self, item: Item, error: str, cause: FailureCause | None, at: EntryContext
+    ) -> Mapping[RecordId, Any]:
+        return {**health.after_failure(self, item, error, cause, at), **exclusion.after_failure(self, item)}
 
     def is_excused(self, item: Item) -> bool:
         new, grant = item.spec.new, item.grant

@@ -193,7 +193,8 @@ def _awaits_leader(tables: TrainingTables) -> bool:
     """Whether the leader is about to take a gate's step. A slot that self-play took now would keep the gate waiting."""
     for loop in tables.loops.values():
         if loop.gates and loop.state == ACTIVE:
-            if any(not step.error for step in loops.due_steps(tables, loop.key, tables.wall_ms)):
+            due = loops.due_steps(tables, loop.key, tables.wall_ms)
+            if any(not step.error and loops.loop_id_of(tables, step) for step in due):
                 return True
     return False
 

@@ -5,6 +5,8 @@ Ids are for people. An item belongs to a loop by its ``Origin``.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ringraft.state.legacy import ids
 from ringraft.state.model import PENDING, NewItem, Origin, Purpose, WindowSize, WorkState
 from ringraft.state.payloads import unpacked_map
@@ -43,6 +45,15 @@ def runs_loop_planner(new: NewItem) -> bool:
     return new.work_type == "plan" and unpacked_map(new.config).get("planner") == "loop"
 
 
+def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
+    """Give a gauntlet's step the origin that keeps it for the leader, whoever adds it."""
+    if tables.version < CONTROLLER_SINCE or step.origin is not None or not step.class_key:
+        return step
+    if unpacked_map(step.config).get("planner") != "gauntlet":
+        return step
+    return replace(step, origin=Origin("", 0, Purpose.STEP))
+
+
 def loop_id_of(tables: TrainingTables, item: Item) -> str:
     """Return the id of the item's loop, or an empty string."""
     if tables.version < CONTROLLER_SINCE:
@@ -71,7 +82,7 @@ def is_step(tables: TrainingTables, item: Item) -> bool:
 
 
 def live_items(tables: TrainingTables, loop_id: str) -> list[Item]:
-    """Return a loop's unfinished items, oldest first. The index also has users' items that are named like them."""
+    """Return a loop's unfinished items, oldest first. The index also has those that version 8 would count."""
     named = (tables.items[work_id] for work_id in tables.indexes.loop_items.get(loop_id, ()))
     own = (item for item in named if loop_id_of(tables, item) == loop_id)
     return sorted(own, key=lambda item: item.spec.seq)
@@ -95,10 +106,11 @@ def revision_of(tables: TrainingTables, key: str, loop: LoopRecord | None) -> in
 
 
 def live_steps(tables: TrainingTables, key: str) -> list[Item]:
-    """Return the unfinished steps of a run's loops and of their gates, oldest first."""
+    """Return the unfinished steps of a run's loops and gauntlets, oldest first."""
     variant, _, experiment = key.partition(SEPARATOR)
-    named = (tables.items[work_id] for work_id in tables.indexes.loop_steps.get((variant, experiment), ()))
-    return sorted((item for item in named if loop_id_of(tables, item)), key=lambda item: item.spec.seq)
+    named = (tables.items[work_id] for work_id in tables.indexes.steps.get((variant, experiment), ()))
+    own = (item for item in named if is_for_leader(item.spec) or loop_id_of(tables, item))
+    return sorted(own, key=lambda item: item.spec.seq)
 
 
 def awaited_by(tables: TrainingTables, step: Item) -> list[Item]:

@@ -5,7 +5,6 @@ Results and artifacts come from users' programs, so values of an unexpected form
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -24,8 +23,6 @@ DIVERGED = "the training diverged: "
 """The start of the error of a training attempt that ended with a loss that is not finite."""
 SUSPECT = "it may have failed on {name}, the file {sha256} of its window"
 """A worker adds this to the error of a training that named one of its files of games, or whose file is damaged."""
-_SUSPECT = re.compile(SUSPECT.format(name=r"(?P<name>[^/\n]{1,255}?)", sha256="(?P<sha256>[0-9a-f]{64})"))
-_WINDOW_PATH = re.compile(r"/\d+-(?P<sha256>[0-9a-f]{64})-\d+/(?:\d+/)?(?P<name>[^/\s'\":,;)]{1,255})")
 VIEWER_FILE = "games.viewer.jsonl"
 """The artifact with games for the dashboard's viewer. It is never training data."""
 
@@ -57,12 +54,6 @@ def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
         digest: size for each, digest in stored_artifacts(data) if type(size := each.get("bytes")) is int and size > 0
     }
     return [(digest, sizes.get(digest, 0)) for digest in game_files(result, data)]
-
-
-def file_named_in(error: str) -> tuple[str, bytes] | None:
-    """The name and the SHA-256 of the file of its window that a training's error names last."""
-    found = [*_WINDOW_PATH.finditer(error), *_SUSPECT.finditer(error)]
-    return (found[-1]["name"], bytes.fromhex(found[-1]["sha256"])) if found else None
 
 
 def games_played(result: Any, config: Any) -> int:

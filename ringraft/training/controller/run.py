@@ -22,7 +22,7 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)
-    for step in loops.due_steps(tables, key, now_wall_ms):
+    for step in steps.choose_steps(tables, key, now_wall_ms):
         if loops.loop_id_of(tables, step) not in troubled_loops:
             commands.append(steps.take_step(tables, step))
     dropping = kept_states.drop_states(tables, key, now_wall_ms)

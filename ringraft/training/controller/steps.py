@@ -1,14 +1,15 @@
-"""Computes a loop's next step: a gate's games or its decision, or the next round of a loop with an end."""
+"""Computes the next step: a gauntlet's games or its decision, or the next round of a loop with an end."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from ringraft.base.item_fields import packed_requirements
+from ringraft.base.schema import ID, Checker
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Origin, Purpose
@@ -28,8 +29,18 @@ from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
 from ringraft.training.planners.steps import Step
 from ringraft.worker.task import ArgumentError
 
+STEPS_AT_ONCE: Final = 16
+"""The most steps of a run that are computed without a pause. A user may start thousands of gauntlets."""
+
+_IS_ID = Checker(ID)
 _pack = msgspec.msgpack.Encoder(order="sorted").encode
 _check_fields = codec_for(TakeStep).encode
+
+
+def choose_steps(tables: Tables, key: str, now_wall_ms: int) -> list[Item]:
+    """Return the due steps to take now. Those that have found the queue full go last."""
+    due = loops.due_steps(tables, key, now_wall_ms)
+    return sorted(due, key=lambda step: bool(step.error))[:STEPS_AT_ONCE]
 
 
 def take_step(tables: Tables, item: Item) -> TakeStep:
@@ -104,6 +115,9 @@ def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step
 def _new_item(parent: Item, fields: Mapping[str, Any]) -> NewItem:
     """Convert a planner's item, which has the API's format, to the log's."""
     dataset = fields.get("game_dataset", {})
+    for name in (fields["work_id"], fields["group"], dataset.get("name")):
+        if name is not None and not _IS_ID.accepts(name):
+            raise ArgumentError(f"the step's config gives no valid items: {name!r} is no id; use a short, plain name")
     window = (dataset.get("window_games", 0), 0, dataset.get("window", 0))
     return NewItem(
         work_type=fields["work_type"],

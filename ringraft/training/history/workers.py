@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-import re
+import sqlite3
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from ringraft.archive.row import item_of
 from ringraft.archive.store import Archive
+from ringraft.state.legacy import ids
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.records import ItemSpec
+from ringraft.state.training.loops import origin_of
 from ringraft.training.history import result_table
 from ringraft.training.ratings.results import GameResult
 
 RESULTS_KEPT: Final = 20_000
 """With 50 workers and items of 20 games, each worker has 8,000 games among them."""
-RESULTS_AT_ONCE: Final = 1000
+RESULTS_AT_ONCE: Final = 500
+"""Older versions of SQLite allow 999 parameters in a statement."""
 HOUR_MS: Final = 3_600_000
-_OF_PLAN: Final = re.compile(r"(.+?)(?:\.m\d+)?\.(\d+)\Z")
-"""The id of a plan's item: its match or tournament, and the number of its first game."""
-_OF_CAMPAIGN: Final = re.compile(r"(c[0-9a-f]+)-[0-9a-f]+\Z")
 
 Row = tuple[int, int, str, int, int, int, int, float, int]
 """The columns of ``outliers.Items``."""
@@ -35,22 +38,34 @@ class Suspect(NamedTuple):
     """None for an outlier. Otherwise the only worker that it differs from."""
 
 
-def match_of(result: GameResult) -> tuple[object, ...] | None:
-    """Name the items whose outcomes must have the same distribution. None if the id does not tell.
+def match_of(result: GameResult, spec: ItemSpec | None = None) -> tuple[object, ...] | None:
+    """Name the items whose outcomes must have the same distribution. None for an item that stands alone.
 
-    The same agents may play with other ``params`` in another plan, and with newer code later in a campaign.
+    The same agents may play with other ``params`` in another group, and with newer code later in a campaign. ``spec``
+    is the result's item, unless that has left the archive.
     """
-    if found := _OF_CAMPAIGN.match(result.work_id):
-        return found[1], result.agents, result.at_wall_ms // HOUR_MS
-    if not (found := _OF_PLAN.match(result.work_id)):
-        return None
     # An item that does not give each seat as often favours the seat that it begins with.
     uneven = sum(result.counts or ()) % result.players
-    return found[1], result.agents, uneven, uneven and int(found[2]) % result.players
+    hour = result.at_wall_ms // HOUR_MS
+    if spec is None:
+        if campaign := ids.campaign_in(result.work_id):
+            return campaign, result.agents, hour
+        plan, first_game = ids.match_in(result.work_id)
+        return (plan, result.agents, uneven, uneven and first_game % result.players) if plan else None
+    if spec.minted is not None:
+        campaign, born, _ = spec.minted
+        return campaign, born, result.agents, hour
+    if spec.new.group is None and spec.parent is None:
+        return None
+    config = unpacked_map(spec.new.config)
+    first = config.get("first_game")
+    first_seat = first % result.players if uneven and type(first) is int else 0
+    settings = repr([config.get("params"), config.get("simulations"), spec.new.game, origin_of(spec)])
+    return spec.new.group or spec.parent, settings, result.agents, uneven, first_seat
 
 
-def row_of(result: GameResult) -> Row | None:
-    if result.node is None or not result.is_rated or (match := match_of(result)) is None:
+def row_of(result: GameResult, spec: ItemSpec | None = None) -> Row | None:
+    if result.node is None or not result.is_rated or (match := match_of(result, spec)) is None:
         return None
     points = result.points or (0.0,)
     is_first, is_alone = points[0] == max(points), points.count(points[0]) == 1
@@ -103,7 +118,9 @@ class RecentResults:
         self._last_row = max(self._last_row, last - RESULTS_KEPT)
         while self._last_row < last:
             found = await self._archive.read(partial(result_table.after, rowid=self._last_row, limit=RESULTS_AT_ONCE))
-            self._rows += await self._on_thread(partial(_rows_of, found))
+            results = [result for result, _ in found]
+            bodies = await self._archive.read(partial(_items_of, results=results))
+            self._rows += await self._on_thread(partial(_rows_of, results, bodies))
             self._last_row = found[-1][1]
         if (inputs := (self._last_row, counted)) != self._searched:
             self.suspects = await self._on_thread(partial(_search, tuple(self._rows), counted))
@@ -111,8 +128,21 @@ class RecentResults:
         return self.suspects
 
 
-def _rows_of(found: Sequence[tuple[GameResult, int]]) -> list[Row]:
-    return [row for result, _ in found if (row := row_of(result)) is not None]
+def _items_of(connection: sqlite3.Connection, results: Sequence[GameResult]) -> dict[tuple[str, int], bytes]:
+    """Return the archived items of the results, by lower-case id and finish time."""
+    keys = [result.work_id.lower() for result in results]
+    sql = f"SELECT key, finished_wall_ms, body FROM item WHERE key IN ({', '.join('?' * len(keys))})"
+    return {(key, wall_ms): body for key, wall_ms, body in connection.execute(sql, keys)}
+
+
+def _rows_of(results: Sequence[GameResult], bodies: Mapping[tuple[str, int], bytes]) -> list[Row]:
+    rows = []
+    for result in results:
+        body = bodies.get((result.work_id.lower(), result.at_wall_ms))
+        row = row_of(result, item_of(body).spec if body else None)
+        if row is not None:
+            rows.append(row)
+    return rows
 
 
 def _search(rows: Sequence[Row], counted: Mapping[str, range]) -> list[Suspect]:

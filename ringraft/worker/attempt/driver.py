@@ -16,11 +16,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.bundle import BundleError
-from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
-from ringraft.data.traffic import CAUSE
+from ringraft.data.traffic import CAUSE, loop_id_of
 from ringraft.data.transfer import TransferFailed
+from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
 from ringraft.worker.attempt.input_checks import InputChecks
@@ -150,6 +151,7 @@ class Attempt:
         self.stretch = stretch
         """The lease lasts this many times ``worker.lease_s``."""
         self.state = State(item.get("grace_s", executor and executor.grace_s), bool(executor and executor.inline))
+        self.loop_id = loop_id_of(item)
         self.is_selfplay = self.work_type in TRAINING_DATA_TYPES
         self.inputs: list[str] = []
         """The hashes of the input files."""
@@ -225,7 +227,7 @@ class Attempt:
         }
         span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
         trace.serve(span.context)
-        CAUSE.set(self.work_id)
+        CAUSE.set(self.loop_id)
         try:
             with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle):
                 while self.state.phase is not Phase.DONE:
@@ -512,8 +514,7 @@ class Attempt:
         ending, was_signalled = process.ending(), self._stopper.has_signalled
         if not isinstance(ending, Finished):
             self._has_diverged = has_diverged(ending)
-            error = ending.error if was_signalled or self._has_diverged else await self._with_suspect(ending.error)
-            return Exited(_failure(error, retryable=ending.retryable))
+            return Exited(await self._failure_with_cause(ending, was_signalled=was_signalled))
         self._services.input_checks.end(self.token, ending.result)
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
         if not has_artifacts and context.collects and ending.artifacts is None:
@@ -527,13 +528,20 @@ class Attempt:
             slot_until = Phase.DONE
         return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint, slot_until)
 
-    async def _with_suspect(self, error: str) -> str:
-        """Add to a training's error the file of its window that it may have failed on."""
-        if not (self._item.get("game_dataset") or {}).get("window"):
-            return error
-        output, windows = f"{self._log.tail()}\n{error}", self._services.windows.directory
-        found = await asyncio.to_thread(suspect_in, output, self.directory, windows)
-        return error if found is None else f"{error[: ERROR_CHARS_MAX - len(found) - 2]}; {found}"
+    async def _failure_with_cause(self, ending: AttemptFailure, *, was_signalled: bool) -> Outcome:
+        """A training's report says that it has diverged, or which file of its window it may have failed on."""
+        body: dict[str, Any] = {"error": ending.error, "retryable": ending.retryable}
+        if self._has_diverged:
+            body["cause"] = {"diverged": ending.error.removeprefix(DIVERGED)}
+        elif not was_signalled and (self._item.get("game_dataset") or {}).get("window"):
+            output = f"{self._log.tail()}\n{ending.error}"
+            suspect = await asyncio.to_thread(suspect_in, output, self.directory, self._services.windows.directory)
+            body["cause"] = {}
+            if suspect is not None:
+                note = SUSPECT.format(name=suspect.name, sha256=suspect.sha256)
+                body["error"] = f"{ending.error[: ERROR_CHARS_MAX - len(note) - 2]}; {note}"
+                body["cause"]["file"] = suspect._asdict()
+        return Outcome("fail", body)
 
     def _free_slot(self) -> None:
         assert self._process is not None

@@ -51,7 +51,7 @@ async def prefetch_models(
     every_s: float,
     tag: Callable[[], str | None] = lambda: None,
 ) -> None:
-    """Look for new models ``every_s``, until cancelled. ``in_use`` returns the running self-play by input file.
+    """Look for new models ``every_s``, until cancelled. ``in_use`` maps the inputs of self-play to their loops.
 
     The cluster is asked only if ``tag`` has changed, or is None.
     """
@@ -79,10 +79,10 @@ async def prefetch_models(
         played = [row for row in rows if row["config"] in variant_of.values()]
         wanted = {row["model"]: row["config"] for row in played}
         wanted |= {new: row["config"] for row in played for new in candidates[row["config"]].worth_fetching(row)}
-        item_of = {variant: used[model] for model, variant in variant_of.items()}
+        loop_of = {variant: used[model] for model, variant in variant_of.items()}
         fetched.intersection_update(wanted)
         for model, variant in wanted.items():  # One at a time, so that a candidate does not delay a best model.
-            CAUSE.set(item_of[variant])
+            CAUSE.set(loop_of[variant])
             with contextlib.suppress(OSError):  # An item that needs the model reports the error.
                 if model and model not in fetched and not await staging.try_fetch([model]):
                     fetched.add(model)

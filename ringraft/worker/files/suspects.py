@@ -14,26 +14,32 @@ import zipfile
 import zlib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from ringraft.data.store import CHUNK_BYTES, NoSuchFile, open_plain
-from ringraft.state.training.results import SUSPECT, file_named_in
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names
 from ringraft.worker.task import WINDOW_FILE
 
 WORD: Final = re.compile(r"[^\s/'\"`()\[\]<>=:,;]+")
+WINDOW_PATH: Final = re.compile(r"/\d+-([0-9a-f]{64})-\d+/(?:\d+/)?([^/\s'\":,;)]{1,255})")
+"""The end of the path of a window's file, with its SHA-256 and its name."""
 OF_COMPRESSION: Final = re.compile(r"zip|zlib|compress|unexpected (end|eof)|EOFError", re.IGNORECASE)
 CHECK_S: Final = 20.0
 """Compressed files are read for at most this long after a failure, newest first."""
 
 
-def suspect_in(output: str, run: Path, windows: Path) -> str | None:
-    """What to add to the error of a failed training with this last ``output``. Blocks on the disk.
+class Suspect(NamedTuple):
+    name: str
+    sha256: str
+
+
+def suspect_in(output: str, run: Path, windows: Path) -> Suspect | None:
+    """The file that a training with this last ``output`` may have failed on. Blocks on the disk.
 
     ``windows`` holds the files. The program may have changed their list in ``run``, so no other file is read.
     """
-    if (named := file_named_in(output)) is not None:
-        return SUSPECT.format(name=named[0], sha256=named[1].hex())
+    if (named := _last_path_in(output)) is not None:
+        return named
     try:
         with open_plain(run / WINDOW_FILE) as file:
             listed = [Path(os.fsdecode(line)) for line in file.read().splitlines()]
@@ -46,8 +52,13 @@ def suspect_in(output: str, run: Path, windows: Path) -> str | None:
     files = [one for one in zip(names, paths, strict=True) if name in (None, one[0])]
     if name is None or len(files) > 1:
         files = _damaged(files) if name is not None or OF_COMPRESSION.search(output) else []
-    found = file_named_in(str(files[0][1])) if files else None
-    return None if found is None else SUSPECT.format(name=files[0][0], sha256=found[1].hex())
+    found = _last_path_in(str(files[0][1])) if files else None
+    return None if found is None else Suspect(files[0][0], found.sha256)
+
+
+def _last_path_in(text: str) -> Suspect | None:
+    named = [Suspect(name, sha256) for sha256, name in WINDOW_PATH.findall(text)]
+    return named[-1] if named else None
 
 
 def _damaged(files: Sequence[tuple[str, Path]]) -> list[tuple[str, Path]]:

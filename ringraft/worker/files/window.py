@@ -120,8 +120,8 @@ class Windows:
                     await self._fetch_new(key)
 
     async def _fetch_new(self, key: str) -> None:
-        first, born, until_s, training = known = self._followed[key]
-        CAUSE.set(training)
+        first, born, until_s, loop_id = known = self._followed[key]
+        CAUSE.set(loop_id)
         try:
             page = await self._cluster.get(f"/datasets/{key}/items", params={"first": str(first), "born": str(born)})
         except ApiError as error:
@@ -134,7 +134,7 @@ class Windows:
         if self._followed[key] is known:
             # Excluded items are not listed. A voter of release 0.3 has none, and gives no positions.
             last = page["items"][-1].get("position", first + len(page["items"]) - 1) if page["items"] else first - 1
-            self._followed[key] = page["next"] or last + 1, born, until_s, training
+            self._followed[key] = page["next"] or last + 1, born, until_s, loop_id
             if time.monotonic() > until_s:
                 del self._followed[key]
 

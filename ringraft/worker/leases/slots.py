@@ -65,8 +65,8 @@ class Slots:
             self._begin(item, executor, claimed.asked_s + stretch * self._renew_s, stretch)
 
     def selfplay_inputs(self) -> dict[str, str]:
-        """The id of an item that has it, by input file."""
-        return {name: one.work_id for one in self.attempts.values() if one.is_selfplay for name in one.inputs}
+        """The loop of an item that has it, by input file."""
+        return {name: one.loop_id for one in self.attempts.values() if one.is_selfplay for name in one.inputs}
 
     def recall(self, token: int) -> None:
         """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""

@@ -6,7 +6,7 @@ import asyncio
 import os
 
 from ringraft.client import Client, ClientError
-from ringraft.data.traffic import CAUSE, Traffic
+from ringraft.data.traffic import CAUSE, Traffic, loop_id_of
 from tests.api.fake_node import SECRET, ApiClient
 from tests.api.finishing import ok
 
@@ -21,7 +21,7 @@ async def test_both_ends_count_a_transfer_and_the_worker_counts_it_for_its_loop(
         loop = (await ok(api.post("/loop/start", {"board_type": "hex5", "endless": True})))["id"]
 
         async def attempt():
-            CAUSE.set(f"{loop}.g1.play.0")
+            CAUSE.set(loop)
             await worker.transfers.fetch(fetched)
             await worker.transfers.deliver(made)
 
@@ -47,3 +47,10 @@ async def test_a_report_without_an_answer_is_repeated_unchanged_and_nothing_is_l
         await traffic.report(Cluster(), "w1", 1)
     await traffic.report(Cluster(), "w1", 1)
     assert sent == [(1, 1), (1, 1), (2, 110)]
+
+
+def test_an_id_names_a_loop_only_in_an_item_that_older_voters_made():
+    assert loop_id_of({"work_id": "any", "origin": {"loop": "loop-1"}}) == "loop-1"
+    named = {"work_id": "loop-1.g1.play.0", "parent": None}
+    assert loop_id_of(named) == loop_id_of(named | {"parent": "mine", "added_by": "w1"}) == ""
+    assert loop_id_of(named | {"parent": "loop-1"}) == loop_id_of(named | {"campaign": "loop-1.play"}) == "loop-1"

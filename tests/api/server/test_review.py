@@ -181,8 +181,8 @@ async def test_an_own_planner_promotes_only_on_a_worker_that_the_user_chose(scen
     assert await scene.best() == GOOD
 
 
-@pytest.mark.parametrize("version", [None, 7])
-async def test_the_leader_computes_each_step_whatever_the_worker_reports(empty, version):
+@pytest.mark.parametrize("version", [7, 8])
+async def test_during_an_upgrade_the_leader_computes_each_step_whatever_the_worker_reports(empty, version):
     scene = await empty.start(version)
     await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
     body = {**HEX, "candidate": EVIL, "opponents": [GOOD], "promote": True, "rating_share": 0}
@@ -204,14 +204,14 @@ async def test_the_leader_computes_each_step_whatever_the_worker_reports(empty, 
 
 
 async def test_a_step_that_no_planner_can_take_fails_as_the_worker_says(scene):
-    step = await scene.given("plan", {**HEX, "planner": "gauntlet"})
+    step = await scene.given("plan", {**HEX, "planner": "tournament"})
     await refused(scene.complete(step, result={"promote": {"model": EVIL}}))
-    failure = {**lease(step), "error": "no candidate", "retryable": False}
+    failure = {**lease(step), "error": "no agents", "retryable": False}
     assert (await ok(scene.stranger.post("/work/fail", failure)))["state"] == "FAILED"
 
 
 async def test_a_step_that_the_state_refuses_ends_its_attempt_with_that_reason(scene):
-    name = (await ok(scene.admin.post("/gauntlet/start", {**HEX, "candidate": EVIL, "opponents": ["random"]})))["id"]
+    name = (await ok(scene.admin.post("/tournament/start", {**HEX, "agents": [EVIL, "random"]})))["id"]
     step = await scene.claim("plan")
     await ok(scene.admin.post("/work/add", {"work_type": "other", "work_id": f"{name}.1"}))
     await refused(scene.complete(step), 409)

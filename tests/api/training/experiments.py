@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from ringraft.training.planners import gauntlet
-from ringraft.training.planners.steps import FinishedItem
-from tests.api.finishing import archive, finish, ok
+from tests.api.finishing import archive, control, finish, ok
 
 A, B, C, D = (digit * 64 for digit in "abcd")
 HEX = {"board_type": "hex5"}
@@ -26,14 +24,9 @@ async def games(api, candidate, opponent, wins, losses):
 
 
 async def step(api):
-    """Run the next step of a match, as a worker does."""
-    item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["plan"]})))["work"]
-    done = {name: FinishedItem.of(api.node.replica.machine.item(name)) for name in item["depends_on"]}
-    made = gauntlet.plan(item["work_id"], item["config"], done)
-    more = {"spawn": list(made.spawn), "then": made.then} if made.then else {}
-    await ok(api.post("/work/complete", lease_of(item) | {"result": dict(made.result), **more}))
+    """Let the leader take the next step of a match."""
+    await control(api.node)
     await archive(api.node)
-    return item["config"]
 
 
 def lease_of(item):

@@ -68,7 +68,8 @@ async def test_a_match_links_experiments_that_have_no_common_anchor(api):
         [2, 2],
         None,
     )
-    config = await step(api)
+    await step(api)
+    config = api.node.replica.machine.item(started["id"])["config"]
     assert (config["candidate"], config["opponents"]) == (f"{B}@50", [f"{D}@8"]), "each plays as it is rated"
     await lose_match(api, 2)
     found, rows = await compared(api)

@@ -161,11 +161,11 @@ async def test_a_plan_takes_any_game_that_a_declared_executor_may_play(api):
 
 
 async def test_a_plan_whose_step_failed_says_why(api):
-    _, started, _ = await api.post("/gauntlet/start", {"board_type": "hex8", "candidate": "mcts-8"})
+    _, started, _ = await api.post("/tournament/start", {"board_type": "hex8", "agents": ["random", "mcts-8"]})
     _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
     grant = {"work_id": started["id"], "token": claimed["work"]["lease"]["token"]}
     await api.post("/work/fail", grant | {"error": "it cannot go on", "retryable": False})
-    _, report, _ = await api.get(f"/gauntlet/status?id={started['id']}")
+    _, report, _ = await api.get(f"/tournament/status?id={started['id']}")
     assert (report["state"], report["why"]) == ("failed", "it cannot go on")
 
 

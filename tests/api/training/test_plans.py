@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import pytest
+
 from ringraft.archive.row import to_row
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.steps import FinishedItem
 from tests.api.fake_node import ApiClient, FakeCluster
+from tests.api.finishing import control, ok
 
 MODEL = "ab" * 32
 GAUNTLET = {"board_type": "hex5", "candidate": MODEL, "opponents": ["random", "mcts-16"]}
@@ -28,6 +31,7 @@ async def work(
     Plan steps run their real planner. All other items get the value of ``result``.
     """
     done = 0
+    await control(api.node.cluster.nodes["n1"])
     while done < items_max:
         _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
         item = claimed["work"]
@@ -35,6 +39,7 @@ async def work(
             break
         body: dict[str, Any] = {"work_id": item["work_id"], "token": item["lease"]["token"]}
         if item["work_type"] == "plan":
+            assert item["config"]["planner"] != "gauntlet"
             waited = [(await api.get(f"/work/item/{name}"))[1] for name in item["depends_on"]]
             step = PLANNERS[item["config"]["planner"]](
                 item["work_id"], item["config"], {each["work_id"]: FinishedItem.of(each) for each in waited}
@@ -45,6 +50,7 @@ async def work(
         status, answer, _ = await api.post("/work/complete", body)
         assert status == 200, answer
         done += 1
+        await control(api.node.cluster.nodes["n1"])
     return done
 
 
@@ -58,7 +64,7 @@ async def test_a_gauntlet_from_start_to_verdict(cluster: FakeCluster) -> None:
         where = f"/gauntlet/status?id={started['id']}"
         _, report, _ = await api.get(where)
         assert (report["id"], report["state"]) == (started["id"], "pending")
-        await work(api, won, items_max=3)
+        await work(api, won, items_max=2)
         _, report, _ = await api.get(where)
         assert (report["state"], report["decision"], report["games"]) == ("running", "undecided", 40)
         assert report["items"] == {"COMPLETED": 2, "PENDING": 2}
@@ -118,18 +124,20 @@ async def test_malformed_results_do_not_break_the_status(cluster: FakeCluster) -
     machine, node.archive = node.replica.machine, node.real_archive
     async with ApiClient(node) as api:
         for number, result in enumerate(odd):
-            _, started, _ = await api.post("/gauntlet/start", GAUNTLET, headers={"Idempotency-Key": f"odd-{number}"})
+            _, started, _ = await api.post(
+                "/tournament/start", TOURNAMENT, headers={"Idempotency-Key": f"odd-{number}"}
+            )
             _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
             work_id, token = started["id"], claimed["work"]["lease"]["token"]
             sent = {"next": work_id} if result == {"next": "self"} else result
             await api.post("/work/complete", {"work_id": work_id, "token": token, "result": sent})
-            status, report, _ = await api.get(f"/gauntlet/status?id={work_id}")
+            status, report, _ = await api.get(f"/tournament/status?id={work_id}")
             assert (status, report["id"]) == (200, work_id), result
         await node.archive.add([to_row(item, machine.pack(item)) for item in machine.tables.items.after(-1)])
-        status, listed, _ = await api.get("/gauntlet/list")
+        status, listed, _ = await api.get("/tournament/list")
         assert (status, [row["state"] for row in listed.get("items", ())]) == (200, ["completed"] * len(odd))
         _, started, _ = await api.post("/gauntlet/start", GAUNTLET)
-        await work(api, lambda item: {"opponent": "random", "wins": -1}, items_max=2)
+        await work(api, lambda item: {"opponent": "random", "wins": -1}, items_max=1)
         status, report, _ = await api.get(f"/gauntlet/status?id={started['id']}")
         assert (status, report["state"]) == (200, "running")
         assert (report["games"], report["errors"]) == (0, 20)
@@ -151,14 +159,14 @@ async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: Fak
 
         first = (await api.post("/gauntlet/start", GAUNTLET))[1]["id"]
         assert await rows() == [(first, "pending")]
-        await work(api, won, items_max=3)
+        await work(api, won, items_max=2)
         assert await rows() == [(first, "running")]
         await work(api, won)
         # A campaign's gauntlet has an id of any form, and is in the group of the training that it evaluates.
         node.clock.advance_ms(10)
         config = {**GAUNTLET, "planner": "gauntlet"}
         await api.post("/work/add", {"work_id": "t1.1", "work_type": "plan", "group": "t1", "config": config})
-        await work(api, won, items_max=1)
+        await work(api, won, items_max=0)
         node.clock.advance_ms(10)
         tournament = (await api.post("/tournament/start", TOURNAMENT))[1]["id"]
         cancelled = (await api.post("/gauntlet/start", GAUNTLET))[1]["id"]
@@ -171,3 +179,13 @@ async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: Fak
         (last,) = (await api.get(f"/gauntlet/list?limit=2&cursor={page['next_cursor']}"))[1]["items"]
         assert (last["id"], last["decision"], last["board_type"], last["candidate"]) == (first, "better", "hex5", MODEL)
         assert (await api.get("/gauntlet/list?cursor=nonsense"))[0] == 422
+
+
+@pytest.mark.parametrize(("fields", "state"), [({}, "COMPLETED"), ({"gauntlet": "../up"}, "FAILED")])
+async def test_a_gauntlet_that_is_added_by_hand_is_the_leader_s_too(cluster: FakeCluster, fields, state) -> None:
+    step = {"work_id": "mine", "work_type": "plan", "config": {**GAUNTLET, "planner": "gauntlet", **fields}}
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        assert [(await ok(api.post("/work/add", step)))["status"] for _ in range(2)] == ["added", "exists"]
+        assert (await ok(api.post("/work/claim", {"node_id": "w1"})))["work"] is None
+        await control(api.node)
+        assert (await ok(api.get("/work/item/mine")))["state"] == state

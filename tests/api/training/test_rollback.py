@@ -114,7 +114,7 @@ class Run:
 
     async def late_report(self, generation, work_type):
         """Run as ``until_after``, and return a function that reports the item, or proposes the leader's step."""
-        if work_type != "plan" or not self.tables.loops:
+        if work_type != "plan":
             report = await self.report(await self.until_after(generation, work_type))
             return partial(self.api.post, "/work/complete", report)
         await self.post("/work/complete", **await self.report(await self.until_after(generation, "evaluation")))
@@ -217,6 +217,17 @@ async def test_a_stopped_loop_goes_on_from_the_generation_when_it_is_resumed(run
     assert await run.claim() is None
     await run.post("/loop/resume", id=loop)
     assert (await run.until(lambda item: item["work_type"] == "training"))["config"]["model"] == run.model(1)
+
+
+async def test_the_leader_takes_over_a_campaign_s_gate_at_the_upgrade(run):
+    newest, run.tables.version = run.tables.version, 8
+    await run.start("campaign")
+    step = await run.until_after(1, "plan")
+    run.tables.version, run.seen = newest, []
+    await run.post("/work/complete", **await run.report(step))
+    await run.until_after(3, "training")
+    assert (await run.get("/models/toy"))["generation"] == 3
+    assert {item["work_type"] for item in run.seen} == {"selfplay", "training", "evaluation"}
 
 
 async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):

@@ -4,7 +4,6 @@ import gzip
 
 import pytest
 
-from ringraft.state.training.results import file_named_in
 from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.task import WINDOW_FILE
 
@@ -21,8 +20,8 @@ def suspect(tmp_path):
     (tmp_path / WINDOW_FILE).write_text("".join(f"{path}\n" for path in paths))
 
     def find(output, windows=tmp_path / "windows"):
-        found = file_named_in(f"train failed; {suspect_in(output.format(*paths), tmp_path, windows)}")
-        return found and (found[0], int.from_bytes(found[1]))
+        found = suspect_in(output.format(*paths), tmp_path, windows)
+        return found and (found.name, int(found.sha256, 16))
 
     return find
 

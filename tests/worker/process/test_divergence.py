@@ -97,6 +97,7 @@ async def test_a_declared_trainer_that_diverges_saves_nothing_and_is_not_kept_wa
     await until(lambda: len(cluster.reports["complete"]) == 2 and cluster.reports["fail"])
     (failure,) = cluster.reports["fail"]
     assert failure["work_id"] == "b" and failure["retryable"] and failure["error"].startswith(f"{DIVERGED}loss is nan")
+    assert failure["cause"]["diverged"].startswith("loss is nan")
     assert len({report["result"]["pid"] for report in cluster.reports["complete"]}) == 2
     saved = [body for path, body in cluster.calls if path == "/work/checkpoint" and body["work_id"] == "b"]
     assert [(body.get("checkpoint"), body["progress"]) for body in saved] == [(None, {})]

@@ -34,7 +34,7 @@ def is_computed_here(new: NewItem) -> bool:
 
 
 class Steps:
-    """Replaces the steps that strangers report. Those of loops are never given to a worker."""
+    """Replaces the steps that strangers report. Workers get those of loops and gauntlets only during an upgrade."""
 
     def __init__(self, service: Service) -> None:
         self._service = service

@@ -195,7 +195,7 @@ def fail(tables: QueueTables, op: ops.Fail, at: EntryContext) -> Decision | Reje
     is_over = after.state is WorkState.FAILED
     events.insert(0, failed_event(tables, after, data) if is_over else ("WORK_RETRY", data))
     answer = _FAILED if is_over else _retried(after.wake_wall_ms)
-    records = {**effects.records, **faults, **tables.after_failure(item, error, at)}
+    records = {**effects.records, **faults, **tables.after_failure(item, error, op.cause, at)}
     return Decision(answer, effects.items, events + effects.events, records=records)
 
 

@@ -27,6 +27,7 @@ from ringraft.state.queue.records import (
     ShapeKey,
     class_of_shape,
     is_of_loop,
+    possible_loop_of,
 )
 from ringraft.state.queue.storage.groups import GroupCounts
 from ringraft.state.queue.storage.items import Items
@@ -145,8 +146,8 @@ class Indexes:
         """(work_type, substate) -> number of items."""
         self.campaign_items: dict[str, dict[str, None]] = {}
         """campaign id -> ids of its live items."""
-        self.loop_steps: dict[tuple[str, str], dict[str, None]] = {}
-        """The plans' steps among ``loop_items``, by variant and experiment."""
+        self.steps: dict[tuple[str, str], dict[str, None]] = {}
+        """The unfinished steps of loops and gauntlets, by variant and experiment."""
         self.loop_items: dict[str, dict[str, None]] = {}
         """loop id -> ids of its live items."""
         self.deciding_items: dict[tuple[str, str], dict[str, None]] = {}
@@ -305,10 +306,11 @@ class Indexes:
             self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
         if spec.added_by:
             self.follow_ups.setdefault(spec.added_by, {})[spec.id] = spec.seq
-        if spec.id.startswith(LOOP_PREFIX):
-            self.loop_items.setdefault(spec.id.partition(".")[0], {})[spec.id] = None
+        if spec.new.origin is not None or spec.id.startswith(LOOP_PREFIX):
+            if loop_id := possible_loop_of(spec):
+                self.loop_items.setdefault(loop_id, {})[spec.id] = None
             if spec.new.work_type == "plan":
-                self.loop_steps.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
+                self.steps.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
             self.deciding_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         if spec.retries is not None and spec.retries.restarts >= RESTARTS_WARNED:
@@ -344,15 +346,16 @@ class Indexes:
             del self.follow_ups[spec.added_by][spec.id]
             if not self.follow_ups[spec.added_by]:
                 del self.follow_ups[spec.added_by]
-        if spec.id.startswith(LOOP_PREFIX):
-            del self.loop_items[loop_id := spec.id.partition(".")[0]][spec.id]
-            if not self.loop_items[loop_id]:
-                del self.loop_items[loop_id]
+        if spec.new.origin is not None or spec.id.startswith(LOOP_PREFIX):
+            if loop_id := possible_loop_of(spec):
+                del self.loop_items[loop_id][spec.id]
+                if not self.loop_items[loop_id]:
+                    del self.loop_items[loop_id]
             if spec.new.work_type == "plan":
                 run = spec.new.class_key, spec.new.experiment
-                del self.loop_steps[run][spec.id]
-                if not self.loop_steps[run]:
-                    del self.loop_steps[run]
+                del self.steps[run][spec.id]
+                if not self.steps[run]:
+                    del self.steps[run]
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
             del self.deciding_items[key := (spec.new.class_key, spec.new.experiment)][spec.id]
             if not self.deciding_items[key]:

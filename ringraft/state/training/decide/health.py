@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from ringraft.state.legacy import errors
+from ringraft.state.model import FailureCause
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import End, Item
@@ -17,7 +19,7 @@ from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, GamesUse, health_of
 from ringraft.state.training.records import DatasetRecord, Finding, Health, Suspect, TrainingTables
-from ringraft.state.training.results import DIVERGED, data_files, file_named_in, wants_more_games
+from ringraft.state.training.results import data_files, wants_more_games
 
 RECENT_TRAININGS = 5
 RECENT_ITEMS = 24
@@ -52,19 +54,22 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
     return _stored(dataset, health)
 
 
-def after_failure(tables: TrainingTables, item: Item, error: str, at: EntryContext) -> dict[RecordId, DatasetRecord]:
+def after_failure(
+    tables: TrainingTables, item: Item, error: str, cause: FailureCause | None, at: EntryContext
+) -> dict[RecordId, DatasetRecord]:
     new = item.spec.new
     dataset = tables.datasets.get(key_of(new)) if new.work_type == TRAINING else None
     if dataset is None or tables.version < HEALTH_SINCE:
         return {}
     health = health_of(dataset)
-    if DIVERGED in error:
-        cause = error.partition(DIVERGED)[2][:ERROR_CHARS_MAX]
-        health = replace(health, diverged=_found(health.diverged, cause, item, at.wall_ms))
-    elif (named := file_named_in(error)) is not None:
-        since_ms = min((one.since_wall_ms for one in health.suspects if one.sha256 == named[1]), default=at.wall_ms)
-        others = (one for one in health.suspects if one.sha256 != named[1])
-        suspects = (*others, Suspect(*named, item.spec.work_id, since_ms))
+    cause = cause or errors.cause_in(error)
+    if cause.diverged is not None:
+        health = replace(health, diverged=_found(health.diverged, cause.diverged[:ERROR_CHARS_MAX], item, at.wall_ms))
+    elif cause.file is not None:
+        name, sha256 = cause.file
+        since_ms = min((one.since_wall_ms for one in health.suspects if one.sha256 == sha256), default=at.wall_ms)
+        others = (one for one in health.suspects if one.sha256 != sha256)
+        suspects = (*others, Suspect(name, sha256, item.spec.work_id, since_ms))
         health = replace(health, suspects=suspects[-SUSPECTS_MAX:])
     return _stored(dataset, health)
 
