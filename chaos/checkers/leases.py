@@ -18,13 +18,14 @@ RESOLUTION_S = 0.001
 """Log time has millisecond resolution."""
 
 
-def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Violation]:
+def exclusive_in_real_time(history: History, rate_max: float = 1.0, holders_max: int = 1) -> list[Violation]:
     """Check that an item is not granted again until its lease can have expired or been ended by a client.
 
     A lease is counted from the invocation of its claim or last renewal, on the test harness's clock. ``rate_max`` is
     the highest rate of a leader's clock relative to that clock. Lease durations are divided by it.
 
     A claim that is repeated with its idempotency key returns the first grant, so it counts from the first invocation.
+    ``holders_max`` is 2 for items that may have a copy.
     """
     violations = []
     index = _LeaseIndex(history)
@@ -38,6 +39,7 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
             repeated.add((op.key or "", key, token))
             lease_s = float(op.args.get("lease_s", LEASE_DEFAULT_S))
             assert op.returned_s is not None
+            overlaps = []
             for called_s, before_lease_s, before_token, before in holds.get(key, ()):
                 if before_token >= token or index.may_be_over(key, before_token, called_s, op.returned_s):
                     continue
@@ -49,7 +51,9 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
                         f"{name} was granted again (token {token}) by {op.returned_s:.3f} s, but the lease with token "
                         f"{before_token} was valid until at least {over_s:.3f} s and no client had ended it"
                     )
-                    violations.append(Violation("two_leases", message, (before, op)))
+                    overlaps.append(Violation("two_leases", message, (before, op)))
+            if len(overlaps) >= holders_max:
+                violations += overlaps
             holds.setdefault(key, []).append((history.first_invoked_s(op), lease_s, token, op))
     return violations
 

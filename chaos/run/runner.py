@@ -36,6 +36,7 @@ from chaos.run.outcome import FaultInterval, Outcome
 from chaos.run.plan import RunPlan
 from chaos.workloads.checkpoints import WORKER_SETTINGS, Checkpoints
 from chaos.workloads.context import HistoryRecorder, Workload, WorkloadContext
+from chaos.workloads.copies import Copies
 from chaos.workloads.locks import Locks
 from chaos.workloads.queue import Queue
 from chaos.workloads.selfplay import SelfPlay
@@ -103,6 +104,8 @@ class Runner:
 
     async def run(self) -> Outcome:
         """Execute the run and return its outcome. Raises CannotRun before anything has started."""
+        if "copies" in self.plan.workloads and not {"selfplay", "upgrade"}.isdisjoint(self.plan.workloads):
+            raise CannotRun("the workload copies does not go with the workloads selfplay and upgrade")
         store = next((one for one in self._workloads if isinstance(one, FailingStore)), None)
         if store is None:
             return await self._run({})
@@ -365,6 +368,7 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
         "queue": Queue,
         "zombies": Zombies,
         "locks": lambda: Locks(rate_max=rate_max),
+        "copies": lambda: Copies(rate_max),
         "selfplay": SelfPlay,
         "checkpoints": Checkpoints,
         "store": FailingStore,

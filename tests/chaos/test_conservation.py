@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from chaos.checkers import conservation, convergence, leases, unique
+from chaos.checkers import conservation, convergence, copies, leases, unique
 from chaos.checkers.history import Ending, FinalState, History, Op, Violation
 from chaos.checkers.report import report
 from chaos.checkers.run_settings import RunSettings
@@ -185,3 +185,23 @@ def test_valid_history_passes_and_the_report_counts_checked_histories() -> None:
     result = report(program.history(), [program.final()], program.run, drained=False)
     assert result.is_clean
     assert str(result).startswith(f"{result.histories} histories checked, ")
+
+
+def test_a_loop_s_item_may_have_two_runs_and_one_result() -> None:
+    def grant(token: int) -> Op:
+        return op(token, "claim", {"node_id": f"w{token}"}, {"items": [{"work_id": "a", "lease": {"token": token}}]})
+
+    def finish(token: int) -> Op:
+        body = {"work_id": "a", "token": token, "result": {"games": 1, "by": token}}
+        return op(10 + token, "complete", body, {"status": "completed"})
+
+    def broken(*more: Op, games: int = 1, winner: int = 2) -> set[str]:
+        items = {"a": {"state": "COMPLETED", "result": {"games": 1, "by": winner}}}
+        history = History([grant(1), grant(2), *more, finish(2)])
+        return {found.rule for found in copies.check(history, [FinalState("n1", 1, "", items, {})], games)}
+
+    assert broken() == set()
+    assert broken(grant(3)) == {"two_leases"}
+    assert broken(finish(1)) == broken(games=2) == {"double_completion"}
+    assert broken(winner=1) == {"foreign_result"}
+    assert broken(games=0) == {"lost_completion"}
