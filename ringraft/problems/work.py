@@ -138,9 +138,11 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
     for key, (item, *others) in sorted(items_by_key.items()):
         assert item.grant is not None
         name = item.spec.work_id
+        took_ms = usual_ms(tables, item)
+        usual = "none like it has ended yet" if took_ms is None else f"those before it took {took_ms / 1000:,.1f} s"
         cause = (
             f"{item.spec.new.work_type} {name} has run for {ran_ms(item.grant, log_ms) / 1000:,.0f} s on "
-            f"{item.grant.node_id}, and those before it took {(usual_ms(tables, item) or 0) / 1000:,.1f} s"
+            f"{item.grant.node_id}, and {usual}"
         )
         if item.spec.id in tables.copies:
             cause += f"; a copy runs on {tables.copies[item.spec.id].grant.node_id}"

@@ -37,6 +37,8 @@ TRAINING_MARGIN: Final = 2
 HUNG: Final = 5
 HUNG_MS_MIN: Final = 60_000
 """An item seems to hang when it has run ``HUNG`` times the median of its predecessors, and at least this long."""
+UNMEASURED_HUNG_MS: Final = 3_600_000
+"""One without predecessors, such as a first training, seems to hang after this time, unless it has a time limit."""
 FIRST_RUN_MS: Final = 1_800_000
 """A worker's first run of a kind may compile or tune its engine. Even if it is beaten, it gets at least this long."""
 LOOKED_AT_MAX: Final = 512
@@ -198,7 +200,7 @@ def worker_to_clear(tables: Tables, item: Item) -> str | None:
 
 def _hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[Item]:
     """An item whose worker says what it waits for is another problem."""
-    usual_by_size: dict[Size, float] = {}
+    usual_by_size: dict[Size, float | None] = {}
     for item in items:
         assert item.grant is not None
         ran_ms = speeds.ran_ms(item.grant, log_ms)
@@ -206,8 +208,12 @@ def _hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[
             continue
         size = size_of(item)
         if size not in usual_by_size:
-            usual_by_size[size] = speeds.usual_ms(tables, item) or math.inf
-        if ran_ms > HUNG * usual_by_size[size] and ran_ms > _hung_ms(tables, item, item.grant.node_id.lower()):
+            usual_by_size[size] = speeds.usual_ms(tables, item)
+        usual_ms = usual_by_size[size]
+        if usual_ms is None:
+            if ran_ms > UNMEASURED_HUNG_MS and item.spec.new.timeout_ms is None:
+                yield item
+        elif ran_ms > HUNG * usual_ms and ran_ms > _hung_ms(tables, item, item.grant.node_id.lower()):
             yield item
 
 

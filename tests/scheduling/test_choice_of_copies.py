@@ -94,6 +94,18 @@ def test_a_hung_training_is_a_problem_and_a_full_machine_makes_room_for_its_copy
     assert not list(hung_items(leader.tables, leader.log_ms))
 
 
+@pytest.mark.parametrize("timeout_ms", [None, 600 * ITEM_MS])
+def test_a_first_training_without_a_time_limit_seems_to_hang_after_an_hour(timeout_ms):
+    leader = measured(0, {"train": {"timeout_ms": timeout_ms}}, a=1, b=1)
+    [(work_id, _)] = leader.start("a", "training")
+    leader.advance(59)
+    assert not list(hung_items(leader.tables, leader.log_ms)) and not leader.start("b", "training")
+    leader.advance(2)
+    causes = [problem.cause for problem in hung_items(leader.tables, leader.log_ms)]
+    assert causes == ([] if timeout_ms else [Naming(work_id, "3,660 s", "none like it")])
+    assert len(leader.start("b", "training")) == len(causes)
+
+
 def test_an_attempt_gets_few_copies_and_each_on_another_worker():
     leader = measured(**dict.fromkeys("abcde", 1))
     leader.start("a")
