@@ -89,7 +89,7 @@ class Answers(TrainingTables):
         new = item.spec.new
         if new.work_type in TRAINING_TYPES or new.game or op.trainer_state:
             return Completion(self, item, op)
-        return Completion(self, item, op) if new.class_key and play.is_match(self, item) else None
+        return Completion(self, item, op) if new.work_type == play.MATCH and play.is_match(self, item) else None
 
     def after_failure(
         self, item: Item, error: str, cause: FailureCause | None, at: EntryContext
