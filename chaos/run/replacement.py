@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import json
 import secrets
 import sqlite3
@@ -33,6 +34,7 @@ from chaos.run.soak.rig import POLL_S, STALL_S
 from chaos.run.soak.story import LOOP, TRAINING
 from ringraft.archive.store import ARCHIVE_FILE
 from ringraft.base import bundle
+from ringraft.cli.admin import backup_files
 from ringraft.cli.demo.ports import free_ports
 from ringraft.cli.support.output import count_bar
 from ringraft.client import Client, ClientError, Datasets, Games, Loops, Models, Queue, Ratings
@@ -41,8 +43,11 @@ from ringraft.client.items import Items
 from ringraft.client.nodes import Raft
 from ringraft.data.objects import backups
 from ringraft.data.objects.access import Access
-from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.bucket import Bucket, StoreFault
+from ringraft.data.objects.layout import is_intact, parts_of
+from ringraft.duties.file_references import lacking
 from ringraft.rescue.backup import Writer
+from ringraft.rescue.file_copies import FileCopies
 from ringraft.rescue.restore import restore
 
 OLD, NEW, WORKER = ("n1", "n2", "n3"), ("n4", "n5", "n6"), "w1"
@@ -73,17 +78,21 @@ def losses(before: History, after: History, where: str) -> list[Violation]:
     ]
 
 
-def _history_in(backup: Path) -> History:
-    """Restore a backup, and read its archive."""
+def _history_in(backup: Path, files: backup_files.Restore) -> History:
+    """Restore a backup, and read its archive and its files."""
     with tempfile.TemporaryDirectory(dir=backup.parent) as scratch:
-        directory = Path(scratch) / "data"
-        restore(backup, data_dir=directory, node_id="n1", voters={"n1": "127.0.0.1:1"}, cluster_id=None, gap=1)
+        directory, voters = Path(scratch) / "data", {"n1": "127.0.0.1:1"}
+        restore(
+            backup, data_dir=directory, node_id="n1", voters=voters, cluster_id=None, gap=1, add_files=files.copy_to
+        )
+        paths = (path for path in (directory / "files").rglob("*") if path.is_file())
+        found = {"files": {hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}}
         queries = {
             "results": "SELECT key FROM game_result",
             "items": f"SELECT key FROM item WHERE grp = '{OWN_GROUP}'",
         }
         with contextlib.closing(sqlite3.connect(directory / ARCHIVE_FILE)) as connection:
-            return {kind: {key for (key,) in connection.execute(sql)} for kind, sql in queries.items()}
+            return found | {kind: {key for (key,) in connection.execute(sql)} for kind, sql in queries.items()}
 
 
 class _Run:
@@ -94,7 +103,8 @@ class _Run:
         self._secret = secret
         self._access = access
         self.violations: list[Violation] = []
-        self.counts = {"backups": 0}
+        self.counts = {"backups": 0, "files of backups": 0}
+        self._intact_in_bucket: set[str] = set()
 
     async def play(self, show: Callable[[int, int], None]) -> None:
         loop_id = await self._start()
@@ -159,6 +169,7 @@ class _Run:
         await new.start()
         await new.ready()
         path = self._folder / f"{new.node_id}.backup"
+        files_dir = path.with_suffix(".files")
 
         async def votes() -> bool:
             return (await raft.add_member(new.node_id, new.address, wait_s=0))["role"] == "voter"
@@ -167,7 +178,10 @@ class _Run:
             pieces: list[bytes] = []
             async with Client([new.url], token=self._secret) as client:
                 await Admin(client).backup(pieces.append, {}, stall_s=STALL_S)
-            return bool(await asyncio.to_thread(path.write_bytes, b"".join(pieces)))
+                await asyncio.to_thread(path.write_bytes, b"".join(pieces))
+                with FileCopies.for_writing(files_dir) as copies:
+                    await backup_files.download(client, await backup_files.Wanted.of(path), copies)
+            return True
 
         async def has_left() -> bool:
             if old.node_id in {row["node_id"] for row in (await raft.members())["items"]}:
@@ -178,7 +192,7 @@ class _Run:
         await asyncio.gather(
             self._until(f"{new.node_id} makes no backup", is_backed_up), self._until(f"{old.node_id} stays", has_left)
         )
-        await self._check_backup(path, before, f"the first backup of {new.node_id}")
+        await self._check_backup(path, before, f"the first backup of {new.node_id}", files_dir)
 
     async def _history_at(self, name: str) -> History:
         client, at = self._client, self._nodes[name].url
@@ -230,11 +244,32 @@ class _Run:
         for backup in stored[skipped:]:
             access = replace(self._access, prefix=f"{self._access.prefix}/{backup.key}")
             await backups.download_newest(access, path, Writer(), lambda *_: None)
-            await self._check_backup(path, before, backup.key)
+            await self._check_backup(path, before, backup.key, backup)
 
-    async def _check_backup(self, path: Path, before: History, name: str) -> None:
-        self.violations += losses(before, await asyncio.to_thread(_history_in, path), name)
+    async def _check_backup(self, path: Path, before: History, name: str, files_at: Path | backups.Backup) -> None:
+        """A restored cluster must have the history, and every file that its state needs."""
+        wanted = await backup_files.Wanted.of(path)
+        needed = {sha256 for one in await lacking(wanted.tables, lambda _: True) for sha256 in one.files}
+        if not needed:
+            raise NotSettled(f"{name} refers to no files")
+        files = backup_files.Restore(wanted, files_at if isinstance(files_at, Path) else None, may_link=False)
+        restored = await asyncio.to_thread(_history_in, path, files)
+        if not isinstance(files_at, Path):
+            restored["files"] = await self._files_in_bucket(files_at, needed)
+        self.violations += losses(before | {"files": needed}, restored, name)
         self.counts["backups"] += 1
+        self.counts["files of backups"] += len(needed)
+
+    async def _files_in_bucket(self, backup: backups.Backup, needed: set[str]) -> set[str]:
+        """Those that are intact, and that the backup's list protects from expiring."""
+        assert self._access is not None
+        bucket = Bucket(self._access)
+        for sha256 in needed - self._intact_in_bucket:
+            parts = await parts_of(bucket, backup.folder, sha256)
+            if parts is not None and await is_intact(bucket, parts, sha256):
+                self._intact_in_bucket.add(sha256)
+        listed = {one async for some in backups.read_files(bucket, backup, self._folder / "lists") for one in some}
+        return listed & self._intact_in_bucket
 
     async def _train(self, loop_id: str, count: int) -> None:
         loops = Loops(self._client)
