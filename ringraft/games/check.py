@@ -127,6 +127,7 @@ def check(source: Path, options: Options) -> Report:
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
         report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
+        report.warnings += _false_as_text(game)
         trial = _Trial(source, root, game, options, report)
         if trial.setup():
             for players in game.players:
@@ -148,6 +149,13 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
         if name in game.stages and not wanted & game.stages[name].placeholders:
             names = " or ".join(f"{{{each}}}" for each in manifest.PLACEHOLDERS[name] if each in wanted)
             yield f"{name}.command has no {names}, so {effect}"
+
+
+def _false_as_text(game: Manifest) -> Iterator[str]:
+    if any(one.warm for one in game.stages.values()):
+        for name, value in game.params.items():
+            if isinstance(value, str) and value.lower() in ("no", "off"):
+                yield f"a warm stage gets params.{name} as the text {value!r}; write false if you mean a boolean"
 
 
 def _gate_warnings(game: Manifest) -> Iterator[str]:
@@ -370,7 +378,7 @@ class _Trial:
         for name, value in overrides.items():
             is_argument = f"params.{name}" in declared.placeholders
             if declared.warm and not is_argument and not isinstance(self._game.params.get(name), str):
-                overrides[name] = manifest.parameter_value(name, Plain(value))
+                overrides[name] = manifest.parameter_value(Plain(value))
         return overrides
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:

@@ -10,12 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base import values
-from ringraft.base.as_typed import TRUTH_VALUES, coerce, number
+from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_S, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
 from ringraft.base.schema import (
-    INTEGER_MAX,
     Anything,
     Array,
     Boolean,
@@ -46,7 +44,6 @@ FAULTS_MAX: Final = 50
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 NUMBER: Final = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]{0,30}|\.[0-9]{1,30})([eE][+-]?[0-9]{1,3})?")
-THOUSANDS: Final = re.compile(r"[+-]?[0-9]{1,3}(_[0-9]{3})+")
 
 WINDOW: Final = ("files", "files_dir", "files_list")
 TOTALS: Final = ("total_games", "total_rows")
@@ -173,7 +170,7 @@ class Manifest:
     params: Mapping[str, Any]
     """Default parameters as JSON values, which a warm stage reads."""
     spelled_params: Mapping[str, Any]
-    """The same for command lines. A value that JSON would spell differently (``1e-3``, ``False``) is a string."""
+    """The same for command lines. ``False`` is a string here, as ``1e-3`` is in both."""
     agents: tuple[str, ...]
     """Named opponents that are not models. Never empty. The first has the fixed rating that anchors the scale."""
     stages: Mapping[str, Stage]
@@ -223,7 +220,7 @@ def parse(data: bytes) -> Manifest:
         players=players,
         setup=_command(fields["setup"]) if "setup" in fields else None,
         env=fields.get("env", {}),
-        params={name: parameter_value(name, value) for name, value in fields.get("params", {}).items()},
+        params={name: parameter_value(value) for name, value in fields.get("params", {}).items()},
         spelled_params={name: _spelled(value) for name, value in fields.get("params", {}).items()},
         agents=tuple(fields.get("agents", ["random"])),
         stages={name: _stage(name, fields[name], players) for name in PLACEHOLDERS if name in fields},
@@ -275,22 +272,15 @@ def _why_absent(directory: Path) -> str:
     return f"{directory} {what}; 'ringraft game init DIR' writes a game to start from"
 
 
-def parameter_value(name: str, value: Value, *, is_nested: bool = False) -> Any:
-    """Convert a parameter to the JSON value that it means. Labels such as ``007`` and ``version: 1.10`` stay text."""
+def parameter_value(value: Value, *, is_nested: bool = False) -> Any:
+    """Like ``_spelled``, with booleans as in YAML 1.2. Programs rely on getting ``off`` and ``1e-3`` as text."""
     if isinstance(value, list):
-        return [parameter_value(name, each, is_nested=True) for each in value]
+        return [parameter_value(each, is_nested=True) for each in value]
     if isinstance(value, dict):
-        return {key: parameter_value(key, each, is_nested=True) for key, each in value.items()}
-    spelled = _spelled(value, is_nested=is_nested)
-    if not isinstance(value, Plain) or not isinstance(spelled, str):
-        return spelled
-    if spelled.lower() in TRUTH_VALUES:
-        return TRUTH_VALUES[spelled.lower()]
-    digits = spelled.replace("_", "") if THOUSANDS.fullmatch(spelled) else spelled
-    meant = values.number(digits) if NUMBER.fullmatch(digits) else None
-    if meant is None or abs(meant) > INTEGER_MAX or values.LABEL_NAME.fullmatch(name):
-        return spelled
-    return meant if "." in digits else number(meant)
+        return {key: parameter_value(each, is_nested=True) for key, each in value.items()}
+    if isinstance(value, Plain) and value.lower() in ("true", "false"):
+        return value.lower() == "true"
+    return _spelled(value, is_nested=is_nested)
 
 
 def _spelled(value: Value, *, is_nested: bool = False) -> Any:

@@ -92,20 +92,17 @@ def test_arguments_and_parameters_keep_their_spelling():
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [
-        *((f"a: {word}", False) for word in ("False", "FALSE", "no", "Off")),
-        *((f"a: {word}", True) for word in ("True", "yes", "on")),
+        *((f"a: {word}", False) for word in ("False", "FALSE")),
+        *((f"a: {word}", True) for word in ("True", "true")),
         *((f"a: {word}", word) for word in ("007", "1:30", "19_19", "n", "1234e56", "9" * 25)),
         ("a: 'False'", "False"),
         ("a: 1", 1),
-        ("a: 1e-3", 0.001),
-        ("a: 1e6", 1_000_000),
-        ("a: 0.10", 0.1),
-        ("a: 100_000", 100_000),
+        *((f"a: {word}", word) for word in ("no", "Off", "yes", "on", "1e-3", "0.10", "100_000")),
         ("version: 1.10", "1.10"),
         ("a: {b: [False, '1', ~]}", {"b": [False, "1", None]}),
     ],
 )
-def test_a_parameter_has_the_type_that_it_means(typed, meant):
+def test_a_parameter_is_a_boolean_or_has_the_type_of_earlier_releases(typed, meant):
     [value] = parse(f"name: g\nmatch: {{command: x}}\nparams:\n  {typed}".encode()).params.values()
     assert repr(value) == repr(meant)
 

@@ -123,8 +123,11 @@ def test_a_check_runs_a_warm_stage(tmp_path):
 
 def test_the_line_has_typed_parameters_and_the_command_their_spelling(tmp_path):
     path = write_game(tmp_path / "game", "{params.resign}", "{params.lr}") / "game.yaml"
-    path.write_text(path.read_text().replace('"how": "play"', "how: tell, resign: False, lr: 1e-3, noise: True"))
+    path.write_text(
+        path.read_text().replace('"how": "play"', "how: tell, resign: False, lr: 1e-3, book: off, noise: True")
+    )
     report = check.check(path.parent, check.Options(print, print, params={"noise": "False"}))
     result = next(step.result for step in report.steps if step.result)
-    assert result["line"]["params"] == {"how": "tell", "resign": False, "lr": 0.001, "noise": False}
+    assert result["line"]["params"] == {"how": "tell", "resign": False, "lr": "1e-3", "book": "off", "noise": False}
     assert result["argv"] == ["False", "1e-3"]
+    assert [one for one in report.warnings if "params.book" in one and "'off'" in one]
