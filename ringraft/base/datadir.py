@@ -37,6 +37,7 @@ RESET_FILE = "reset"
 """If this file exists, the cluster's data is removed from the directory at the next start."""
 RESET_DIRECTORIES = (*LOG_DIRECTORIES, "runs")
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
+MACHINE_ID_FILE = Path("/etc/machine-id")
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 
@@ -64,6 +65,17 @@ class Identity:
     def full_cluster_id(self) -> str | None:
         """The cluster's id as people see it."""
         return self.cluster_id and full_id(self.cluster_id, self.founding_id)
+
+
+@dataclass(frozen=True, slots=True)
+class Whereabouts:
+    """Where a data directory is in use. A copy has the same contents, so only this tells it from the original."""
+
+    data_id: str
+    location: str
+    """A hash of the machine, the directory's path and inode, and the node's address. A restart does not change it."""
+    boot: str
+    """A hash that differs for each boot of each machine."""
 
 
 class DataDirectory:
@@ -103,8 +115,12 @@ class DataDirectory:
         An earlier process with the same instance id held the same file lock, so that process must have exited.
         """
         lock = os.fstat(self._lock)
-        boot = BOOT_ID_FILE.read_text("ascii") if os.access(BOOT_ID_FILE, os.R_OK) else psutil.boot_time()
-        return hashlib.sha256(f"{identity.data_id} {boot} {lock.st_dev} {lock.st_ino}".encode()).hexdigest()[:32]
+        return _hashed(identity.data_id, _boot_id(), lock.st_dev, lock.st_ino)
+
+    def whereabouts(self, identity: Identity, address: str) -> Whereabouts:
+        machine = MACHINE_ID_FILE.read_bytes().hex() if os.access(MACHINE_ID_FILE, os.R_OK) else ""
+        location = _hashed(machine, bytes(self.path.resolve()).hex(), os.fstat(self._lock).st_ino, address)
+        return Whereabouts(identity.data_id, location, _hashed(_boot_id()))
 
     def reset_at_start(self) -> None:
         """Durably mark the directory to be emptied at the next start."""
@@ -200,6 +216,14 @@ class DataDirectory:
         except (OSError, ValueError) as fault:
             raise StartRefused(f"{path} cannot be read ({fault}); restore it, or name another --data-dir") from fault
         return _parse(path, fields)
+
+
+def _boot_id() -> str:
+    return BOOT_ID_FILE.read_text("ascii") if os.access(BOOT_ID_FILE, os.R_OK) else str(psutil.boot_time())
+
+
+def _hashed(*parts: object) -> str:
+    return hashlib.sha256(" ".join(map(str, parts)).encode()).hexdigest()[:32]
 
 
 def _parse(path: Path, fields: Any) -> Identity:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
+from ringraft.base.datadir import Whereabouts
 from ringraft.consensus.base import NotLeader, ProposalError
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
 from ringraft.data.objects import backups
@@ -34,7 +35,7 @@ from ringraft.duties.duty import PROPOSE_S, Duty, DutyContext
 from ringraft.duties.file_references import joined, referenced
 from ringraft.duties.file_replication import COLLECT_EVERY_S, FileReplicator
 from ringraft.duties.retention import Retention
-from ringraft.duties.store_owner import FolderLeft, StoreOwner
+from ringraft.duties.store_owner import OWNER_EVERY_S, FolderLeft, StoreOwner
 from ringraft.settings.tree import Settings
 from ringraft.state.model import TOKENS_PER_ENTRY
 from ringraft.state.tables import Tables
@@ -50,8 +51,6 @@ LIST_EVERY_S: Final = 6 * 3600.0
 """The leader lists the store again this often, to notice objects that someone else has deleted."""
 TURN_S: Final = 60.0
 """A long listing or collection stops after about this time and goes on later, so that backups are on time."""
-OWNER_EVERY_S: Final = 60.0
-"""The leader looks for a copy of its cluster this often, and also before each backup and deletion."""
 VERSIONS_EVERY_S: Final = 3600.0
 INCOMING_KEPT_S: Final = 86_400.0
 """An upload that was not committed within this time is deleted."""
@@ -107,13 +106,14 @@ class StoreUpkeep(Duty):
         backup: Callable[[Container[bytes]], AsyncGenerator[Part, None]],
         settings: Settings,
         cache: Path,
+        where: Whereabouts,
     ) -> None:
         """``backup`` yields the parts of a backup (``rescue.live``). ``cache`` is a directory of its own."""
         self._store = store
         self._bucket = store.bucket
         self.writer = Writer(store, context.leads)
         super().__init__(context)
-        self._owner = StoreOwner(context, store)
+        self._owner = StoreOwner(context, store, where)
         self._folder: str | None = None
         self._files = files
         self._backup = backup
@@ -144,6 +144,8 @@ class StoreUpkeep(Duty):
         try:
             async with self._bucket.within(DELETE_S):
                 await self.writer.delete_committed()
+                if epoch is None:
+                    await self._owner.follow()
         except StoreFault:
             store.suspect()  # The probe shows why. These keys are deleted with the abandoned uploads instead.
         if epoch is None:
@@ -263,7 +265,9 @@ class StoreUpkeep(Duty):
         await self._parts.delete(folder, old, whole, backups.new_backup(folder, newest.made_wall_s - ABANDONED_S))
 
     async def _own_folders(self) -> list[str]:
-        """The folders in which this cluster may delete."""
+        """The folders in which this cluster may delete now."""
+        if not self._owner.may_delete:
+            return []
         own, *relatives = await self._store.folders()
         return [own, *(folder for folder in relatives if folder in self._settings.data.store_adopts)]
 
@@ -274,7 +278,7 @@ class StoreUpkeep(Duty):
         self._due_s[DELETING] = 0.0
 
     async def _collect(self) -> float:
-        if not self._store.is_listed:
+        if not self._store.is_listed or not self._owner.may_delete:
             return RETRY_S
         await self._store.probe()
         await self._owner.confirm()

@@ -504,8 +504,10 @@ class Node:
             )
             start_sealer(self.voter, self.transfers, self.objects, self.settings, self.loops)
             if self.objects is not None:
+                assert self._directory is not None
+                where = self._directory.whereabouts(self.identity, self._address)
                 self.store_upkeep = start_store(
-                    self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops
+                    self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops, where=where
                 )
         self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))
         if self.usage is not None:

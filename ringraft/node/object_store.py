@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringraft.base.clock import Clock
-from ringraft.base.datadir import Identity, StartRefused
+from ringraft.base.datadir import Identity, StartRefused, Whereabouts
 from ringraft.base.loops import Loops
 from ringraft.config import aws_variables
 from ringraft.data.objects.access import BadAccess, configured_access
@@ -63,7 +63,14 @@ def start_sealer(
 
 
 def start_store(
-    store: ObjectStore, voter: Voter, transfers: Transfers, settings: Settings, identity: Identity, loops: Loops
+    store: ObjectStore,
+    voter: Voter,
+    transfers: Transfers,
+    settings: Settings,
+    identity: Identity,
+    loops: Loops,
+    *,
+    where: Whereabouts,
 ) -> StoreUpkeep:
     """Start the loops that probe the store, move this voter's files to it, and do the leader's work on it."""
     assert isinstance(transfers, StoreTransfers)
@@ -75,6 +82,7 @@ def start_store(
         backup=Backups(lambda: voter.replica.machine, voter.archive, identity.cluster_id or "", identity.node_id).parts,
         settings=settings,
         cache=settings.node.data_dir.absolute() / CACHE_DIRECTORY,
+        where=where,
     )
     mover = Mover(store, transfers, keeps_cache=settings.node.is_worker)
     loops.continuous("store_probe", partial(store.watch, settings.data.sync_s))

@@ -112,8 +112,8 @@ def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Ite
     if record is None or store is None or record.folder != store["folder"] or record.shared_folder in ("", *adopted):
         return
     cause = (
-        f"a copy of this cluster has used its folder {record.shared_folder} in the object store, so nothing there "
-        f"expires; this cluster now writes to {record.folder}"
+        f"this cluster was copied or moved, so it now writes to the folder {record.folder} in the object store, and "
+        f"deletes nothing in {record.shared_folder}"
     )
     fix = f"when the copy is gone for good, add {record.shared_folder} to data.store_adopts; do not delete that folder"
     yield Problem("store_shared", "", WARNING, cause, fix, "cluster")

@@ -25,6 +25,7 @@ from chaos.live.builds import NO_HISTORY, has_history, last_release
 from chaos.live.object_store import BUCKET, CREDENTIALS, FaultyProxy, find_weed, seaweedfs
 from ringraft.archive import blocks
 from ringraft.base.clock import SystemClock
+from ringraft.base.datadir import Whereabouts
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
 from ringraft.data.download import Peer
@@ -35,10 +36,10 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.transfer import StoreUnavailable
 from ringraft.data.volumes import VolumeFiles
-from ringraft.duties import store_upkeep
+from ringraft.duties import store_owner, store_upkeep
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.sealer import Sealer
-from ringraft.duties.store_owner import STAMPS_KEPT
+from ringraft.duties.store_owner import STAMPS_KEPT, FolderLeft, StoreOwner
 from ringraft.problems.files import replication
 from ringraft.rescue.backup import Writer, check
 from ringraft.rescue.live import Backups
@@ -483,8 +484,10 @@ class Leader:
         self.cluster.append(Command(Configure(node.settings.limits())))
         data = replace(node.settings.data, **{"retention_s": -5, **data})
         node.objects, node.replicator._settings = self.store, data
+        self.context = DutyContext(node.replica, node.consensus, self.store.clock, node.replicator.leads)
+        self.where = Whereabouts(self.directory.name, "here", "boot1")
         self.upkeep = node.store_upkeep = store_upkeep.StoreUpkeep(
-            DutyContext(node.replica, node.consensus, self.store.clock, node.replicator.leads), self.store,
+            self.context, self.store, where=self.where,
             files=node.replicator,
             backup=Backups(lambda: node.replica.machine, node.real_archive, "c", "n1").parts,
             cache=self.directory / "lists",
@@ -494,6 +497,10 @@ class Leader:
         await self.store.probe()
         await self.upkeep.run()
         return self
+
+    def owner(self, **where):
+        """The check of another process with the same log."""
+        return StoreOwner(self.context, self.store, replace(self.where, **where))
 
     async def put(self, data, *, pin=False):
         (self.directory / "file.bin").write_bytes(data)
@@ -783,6 +790,37 @@ async def test_stamps_that_the_store_refuses_do_not_look_like_a_copy(leader, mon
     assert one.folder == folder
 
 
+async def test_a_follower_may_move_alone_but_not_lead_a_copy(leader):
+    one = await leader()
+    folder = one.folder
+    await one.owner(data_id="n2").follow()
+    moved = one.owner(data_id="n2", location="there")
+    await moved.follow()
+    await one.owner().renew()
+    await moved.follow()
+    await moved.renew()
+    assert one.folder == folder
+
+    copied = one.owner(data_id="n2", location="elsewhere")
+    for _ in range(2):
+        await copied.follow()
+    with pytest.raises(FolderLeft):
+        await copied.renew()
+    assert one.folder != folder
+
+
+async def test_a_clone_of_the_machine_deletes_nothing_until_the_original_could_object(leader, monkeypatch):
+    one = await leader()
+    loose, stored = await one.put(noise()), set(await one.keys("backups"))
+    one.upkeep._owner = one.owner(boot="boot2")
+    for _ in range(3):
+        await one.round()
+    assert await one.has(loose) and stored < set(await one.keys("backups"))
+    monkeypatch.setattr(store_owner, "OBJECTION_S", 0)
+    await one.round()
+    assert not await one.has(loose) and stored.isdisjoint(await one.keys("backups"))
+
+
 def test_a_drill_and_a_copied_directory_are_never_taken_for_the_original(tmp_path, endpoint):
     def back_up(cluster, times=1):
         for _ in range(times):
@@ -807,19 +845,17 @@ def test_a_drill_and_a_copied_directory_are_never_taken_for_the_original(tmp_pat
             assert f"{real.url}/{folder} (cluster {cluster_id}," in said and "(cluster drill," in said
             assert cluster_id in real.cli("backup", "restore", f"{real.url}/{folder}", *where, tmp_path / "new")
 
-            shutil.copytree(tmp_path / "n1", tmp_path / "clone/n1")
             sha256 = real.start().put("model", data := noise())
             back_up(real, 2)
             real.close()
+            shutil.copytree(tmp_path / "n1", tmp_path / "clone/n1")
             stored = asyncio.run(backups.backups_in(real.bucket, folder))
             back_up(clone.start(), 2)
+            assert asyncio.run(backups.backups_in(real.bucket, folder)) == stored
             back_up(real.start(), 2)
-            assert len({folder, real.store()["folder"], clone.store()["folder"]}) == 3
-            assert set(asyncio.run(backups.backups_in(real.bucket, folder))) >= {
-                one for one in stored if one.size_bytes
-            }
-            assert real.fetch(sha256).read_bytes() == data
-            eventually(lambda: "store_shared" in {one["kind"] for one in real.get("n1", "/problems").ok()["items"]})
+            assert real.store()["folder"] == folder != clone.store()["folder"]
+            assert real.fetch(sha256).read_bytes() == clone.fetch(sha256).read_bytes() == data
+            eventually(lambda: "store_shared" in {one["kind"] for one in clone.get("n1", "/problems").ok()["items"]})
 
 
 @pytest.mark.parametrize("size", [200_000, 250_001])

@@ -8,6 +8,7 @@
     FOLDER/backups/TIME.backup      the list of a backup's parts; TIME.files lists the files that it refers to
     FOLDER/parts/TIME-abcd…         a part of that backup, and of any later ones
     FOLDER/owner, FOLDER/shared     show whether a copy of the cluster uses the folder (``duties.store_owner``)
+    FOLDER/location-DATA_ID         where a voter's data directory is, to tell it from its copies
     FOLDER/probe-NODE               written by each voter to test the store, like FOLDER/trial-NODE/
     probe-versions                  the version of a deleted object, while the bucket keeps versions
 
