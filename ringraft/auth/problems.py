@@ -87,6 +87,8 @@ class Problem(Exception):
         self.headers = dict(headers or {})
         self.outcome: errors.Outcome | None = None
         """Replaces the error code's usual ``outcome`` in the problem document."""
+        self.is_passing = False
+        """Makes the problem document ``retryable``, whatever its error code."""
         self.closes = closes
         """Close the connection, because part of the request was not read."""
 
@@ -113,7 +115,7 @@ def document(problem: Problem, *, instance: str, where: LeaderHint) -> errors.Pr
         "detail": problem.detail,
         "instance": instance,
         "code": problem.code,
-        "retryable": kind.retryable,
+        "retryable": kind.retryable or problem.is_passing,
         "outcome": problem.outcome or kind.outcome,
         "leader": where.leader,
         "term": where.term,

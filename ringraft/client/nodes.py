@@ -128,13 +128,16 @@ class Raft(Subject):
 
         Raises ApiError (409) if the copying fails and makes no progress for ``COPY_FAULT_S``.
         """
-        path, query = f"/raft/members/{part(node_id)}", given(force="true" if force else None)
+        path, query = f"/raft/members/{part(node_id)}", given(force="true" if force else None, wait_s=0.0)
         working_s = time.monotonic()
         reached: set[tuple[str, float]] = set()
         while True:
             try:
                 return await self._send(path, method="DELETE", params=query, wait_s=query.get("wait_s", 0.0))
             except ApiError as error:
+                if "wait_s" in query and error.status in (400, 422):
+                    del query["wait_s"]  # Earlier releases do not know it.
+                    continue
                 copying = error.problem.get("copying")
                 if copying is None:
                     raise
@@ -146,7 +149,6 @@ class Raft(Subject):
                     raise
             if progress is not None:
                 progress(copying)
-            # Not in the first request, because earlier releases refuse it.
             query["wait_s"] = COPY_POLL_S
 
     async def elections(self) -> consensus.ElectionStatus:

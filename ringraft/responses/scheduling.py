@@ -16,12 +16,14 @@ class TypeChanged(TypedDict):
 class Set(TypedDict):
     status: Literal["set"]
     count: int
+    warnings: NotRequired[list[str]]
 
 
 class Weights(TypedDict):
     types: dict[str, int]
     configs: dict[str, int]
     default: int
+    warnings: NotRequired[list[str]]
 
 
 class NodeLimit(TypedDict):
@@ -206,6 +208,7 @@ class Priorities(TypedDict):
     curriculum: dict[str, float]
     most: dict[str, int]
     default: int
+    warnings: NotRequired[list[str]]
 
 
 class LockGrant(TypedDict):

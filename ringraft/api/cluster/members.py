@@ -13,6 +13,7 @@ from ringraft.api.cluster.health import progress_of
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
+from ringraft.api.server.middleware import TIMEOUT_HEADER
 from ringraft.api.server.route import Answer, AnsweredElsewhere, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -174,7 +175,10 @@ async def _hand_over(call: Call, node_id: str, wait_s: float) -> None:
             f"cannot copy the {copying['part']}: {copying['fault']}; fix that and repeat the request, or give up "
             f"what only {node_id} has with: ringraft node members remove {node_id} --force"
         )
-    raise Problem("conflict", detail, members={"copying": copying})
+    problem = Problem("conflict", detail, members={"copying": copying})
+    # Clients that do not know ``wait_s`` then repeat the request by themselves. The others show the progress.
+    problem.is_passing = "wait_s" not in call.query
+    raise problem
 
 
 async def remove(call: Call) -> MemberRemoved:
@@ -186,6 +190,9 @@ async def remove(call: Call) -> MemberRemoved:
     # ``wait_s`` applies to the copying, not to committing the entry.
     wait_s, call.wait_s = call.wait_s, 0.0
     is_forced = call.query.get("force", False)
+    if TIMEOUT_HEADER not in call.request.headers and call.request.query.keys().isdisjoint(("wait_s", "timeout_s")):
+        wait_s = WAIT_S_MAX  # A plain HTTP client asks only once.
+        call.end_s += wait_s
     if not is_forced:
         await _hand_over(call, node_id, wait_s)
     status = service.status()

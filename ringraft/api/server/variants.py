@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from ringraft.api.server import game_catalog
 from ringraft.auth.problems import Problem
@@ -21,6 +21,7 @@ NAMES_SHOWN = 10
 WHAT = "A game or a variant, and after a colon an experiment: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
 
 T = TypeVar("T")
+A = TypeVar("A", bound=Mapping[str, object])
 
 
 def find_game(tables: Tables, name: str) -> Description | None:
@@ -94,21 +95,31 @@ def scheduled_variant(tables: Tables, given: str) -> str:
 def by_variant(tables: Tables, given: Mapping[str, T | None], stored: Container[str]) -> dict[str, T | None]:
     """Key the changes of a scheduling setting by variant. None removes a value. Raises Problem.
 
-    ``stored`` has the names with a value. Earlier releases stored any name, so a game's own entry is removed.
+    ``stored`` has the names with a value. Earlier releases stored any name, so a game's own entry is removed. Programs
+    rely on that, so an unknown name is stored too, and ``with_warnings`` tells of it.
     """
     changes: dict[str, T | None] = {}
     for name, value in given.items():
         try:
             variant = scheduled_variant(tables, name)
         except Problem:
-            if value is not None and name not in stored:
-                raise
             variant = name
         if changes.setdefault(variant, value) != value:
             raise Problem("conflict", f"{variant} is given twice, also by its game's name; keep one")
         if name != variant and name in stored:
             changes[name] = None
     return changes
+
+
+def with_warnings(answer: A, values: Mapping[str, object]) -> A:
+    """Add ``warnings`` to an answer if a scheduling setting has values under names that are no variants."""
+    warnings = [
+        f"{name} has no effect, because it was not stored as a variant; set it again once the game is registered, or "
+        "give a variant, such as hex8_2p"
+        for name, value in values.items()
+        if value is not None and not VARIANT.fullmatch(name)
+    ]
+    return cast(A, {**answer, "warnings": warnings}) if warnings else answer
 
 
 def are_variants(tables: Tables, names: Iterable[str]) -> bool:

@@ -43,8 +43,9 @@ async def set_curriculum(call: Call) -> Set:
         await at_leader(call)
     tables = call.node.replica.machine.tables
     stored = {name for of, name in tables.factors if of == "curriculum"}
-    op = SET.build({"curriculum": variants.by_variant(tables, given, stored)}, call.principal)
-    return cast(Set, await commit(call, call.command(SET, op), SET))
+    changes = variants.by_variant(tables, given, stored)
+    op = SET.build({"curriculum": changes}, call.principal)
+    return cast(Set, variants.with_warnings(await commit(call, call.command(SET, op), SET), changes))
 
 
 async def priorities(call: Call) -> Priorities:
@@ -71,7 +72,8 @@ async def priorities(call: Call) -> Priorities:
         if of == "curriculum"
     }
     rows.sort(key=lambda row: (-row["weight"], row["config"]))
-    return {"items": rows, "types": types, "curriculum": curriculum, "most": dict(POINTS), "default": WEIGHT_DEFAULT}
+    found = Priorities(items=rows, types=types, curriculum=curriculum, most=dict(POINTS), default=WEIGHT_DEFAULT)
+    return variants.with_warnings(found, curriculum)
 
 
 def routes() -> list[Route]:
@@ -86,6 +88,6 @@ def routes() -> list[Route]:
                   "computed one."),
         Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set curriculum scores to favour variants", "work",
               answers=[Answer(200, "The number of scores changed.", Set)],
-              problems=("not_found", "idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
               body_example={"curriculum": {"hex8_2p": 0.9}}),
     ]  # fmt: skip

@@ -76,8 +76,9 @@ async def set_weights(call: Call) -> Set:
         await at_leader(call)
     tables = call.node.replica.machine.tables
     stored = {name for of, name in tables.weights if of == "config"}
-    op = SET_WEIGHTS.build({**call.body, "configs": variants.by_variant(tables, given, stored)}, call.principal)
-    return cast(Set, await commit(call, call.command(SET_WEIGHTS, op), SET_WEIGHTS))
+    changes = variants.by_variant(tables, given, stored)
+    op = SET_WEIGHTS.build({**call.body, "configs": changes}, call.principal)
+    return cast(Set, variants.with_warnings(await commit(call, call.command(SET_WEIGHTS, op), SET_WEIGHTS), changes))
 
 
 async def weights(call: Call) -> Weights:
@@ -86,7 +87,7 @@ async def weights(call: Call) -> Weights:
     for record in call.node.replica.machine.tables.weights.values():
         found[record.of][record.name] = record.weight
     types, configs = (dict(sorted(of.items())) for of in found.values())
-    return {"types": types, "configs": configs, "default": WEIGHT_DEFAULT}
+    return variants.with_warnings(Weights(types=types, configs=configs, default=WEIGHT_DEFAULT), configs)
 
 
 async def pause_or_resume(call: Call) -> TypeChanged:
@@ -112,7 +113,7 @@ def _type_routes() -> list[Route]:
         Route("POST", "/work/weights", set_weights, (Role.ADMIN,),
               "Set scheduling weights", "work",
               answers=[Answer(200, "The number of weights changed.", Set)],
-              problems=("not_found", *WRITTEN), writes=True, body=WEIGHTS,
+              problems=WRITTEN, writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
               doc="Items with the same work type and variant form a class. Its weight is the product of the type's and "
                   "the variant's weight, and it gets a proportional share of the leases. Weights that are not given "

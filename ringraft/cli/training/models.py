@@ -251,7 +251,9 @@ async def priorities(target: Target, values: tuple[str, ...]) -> None:
       ringraft priorities
       ringraft priorities hex8_2p=0.9
     """
-    render(await Policy(target.client).priorities(dict(map(_curriculum_value, values))), _print_priorities)
+    found = await Policy(target.client).priorities(dict(map(_curriculum_value, values)))
+    warn(found.get("warnings", ()))
+    render(found, _print_priorities)
     if values:
         echo_err("the curriculum is set; the weights follow at the leader's next update, by default within a minute")
 

@@ -7,6 +7,7 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, render
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows
 from ringraft.cli.support.tables import print_table
 from ringraft.client.policy import Policy
@@ -46,6 +47,7 @@ async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ..
       ringraft work weights --type training=30 --config hex8_2p=20
     """
     found = await Policy(target.client).weights(dict(map(_weight, types)), dict(map(_weight, configs)))
+    warn(found.get("warnings", ()))
     render(found, _print_weights, f"the default weight is {found['default']}")
 
 

@@ -8,14 +8,17 @@ import pytest
 
 from ringraft.api.admin import archive_sync
 from ringraft.api.admin.archive_sync import ArchiveSync
+from ringraft.api.cluster import members
 from ringraft.api.training.elo_sync import ELO_SYNC
 from ringraft.archive import store
 from ringraft.archive.row import ArchiveRow, to_row
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.client import Client
 from ringraft.rescue.live import Backups
 from ringraft.state.model import FINAL
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
+from tests.waiting import HANG_S
 
 
 @pytest.fixture
@@ -141,3 +144,18 @@ async def test_the_only_voter_with_the_history_is_removed_only_by_force(cluster:
         status, body, _ = await api.request("DELETE", "/raft/members/n3?timeout_s=0.5")
         assert (status, body["copying"]["node_id"], body["copying"]["part"]) == (409, "n1", "archive")
         assert (await api.request("DELETE", "/raft/members/n3?force=true"))[0] == 200
+
+
+async def test_a_removal_as_earlier_clients_send_it_outlasts_the_copying(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    polls = iter([{"node_id": "n1", "part": "files", "share": 0.5, "fault": None}] * 2)
+
+    async def copying_from(*_: object) -> object:
+        return next(polls, None)
+
+    monkeypatch.setattr(members, "_copying_from", copying_from)
+    monkeypatch.setattr(members, "COMMIT_SHARE", 2.0)
+    async with Client([cluster.nodes["n1"].url], token=SECRET, timeout_s=HANG_S) as client:
+        assert (await client.request("DELETE", "/raft/members/n3")).body["status"] == "removed"
+    assert next(polls, None) is None

@@ -48,9 +48,13 @@ async def test_weights_and_priorities_take_a_games_name(cluster):
         await ok(api.post("/work/add", {"work_type": "mine", "board_type": "own"}))
         for path, field in (("/work/weights", "configs"), ("/priorities", "curriculum")):
             await ok(api.post(path, {field: {"hex8": 1, "maedn3": 1, "own": 1, "later_4p": 1}}))
-            for wrong, code in (({"hexx8": 1}, 404), ({"hex8:a": 1}, 404), ({"hex8": 1, "hex8_2p": None}, 409)):
-                status, problem, _ = await api.post(path, {field: wrong})
-                assert status == code and next(iter(wrong)) in problem["detail"]
+            status, problem, _ = await api.post(path, {field: {"hex8": 1, "hex8_2p": None}})
+            assert status == 409 and "hex8_2p" in problem["detail"]
+            for unknown in ("later", "hex8:a"):
+                [warning] = (await ok(api.post(path, {field: {unknown: 1}})))["warnings"]
+                shown = await ok(api.get(path))
+                assert unknown in warning and (shown[field][unknown], shown["warnings"]) == (1, [warning])
+                assert "warnings" not in await ok(api.post(path, {field: {unknown: None}}))
             assert (await ok(api.get(path)))[field] == {"hex8_2p": 1, "maedn3_3p": 1, "own_2p": 1, "later_4p": 1}
         problem = (await api.post("/work/quarantine/lift", {"work_type": "selfplay", "config": "hex8"}))[1]
         assert "hex8_2p" in problem["detail"]
