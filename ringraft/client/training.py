@@ -67,8 +67,8 @@ class Datasets(Subject):
     async def exclude(self, dataset: str, *, key: str | None = None, **fields: Any) -> training.ExclusionChanged:
         """Keep the games that meet all the given conditions out of every window from now on.
 
-        They are ``node``, ``item``, ``file``, ``generations`` (first, last) and ``version``. It also takes ``why`` and
-        ``dry_run``.
+        They are ``node``, ``item``, ``file``, ``generations`` (first, last) and ``version``.
+        ``positions`` (first, last) stands alone. It also takes ``why`` and ``dry_run``.
         """
         return await self._write(f"/datasets/{part(dataset)}/exclude", given(**fields), key)
 

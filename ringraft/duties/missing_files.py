@@ -52,13 +52,19 @@ async def find_missing(
         return False
 
     await lacking(tables(), note)
-    gone: set[str] = set()
-    for first in range(0, len(suspects), ASKED_AT_ONCE):
-        gone.update(await _lacking_everywhere(suspects[first : first + ASKED_AT_ONCE], voters, ask))
+    gone = await on_no_voter(suspects, voters, ask)
     # A newer checkpoint may have replaced a file meanwhile, or the file may have moved.
     found = await lacking(tables(), lambda sha256: sha256 in gone and not is_cleared(sha256)) if gone else []
     down = sorted(name for name, is_up in voters.items() if not is_up)
     return Missing(found, frozenset().union(*(one.files for one in found)), len(seen), down)
+
+
+async def on_no_voter(files: list[str], voters: Mapping[str, bool], ask: Ask) -> set[str]:
+    """Those of the files that every voter that is up lacks. Raises Undecided."""
+    gone: set[str] = set()
+    for first in range(0, len(files), ASKED_AT_ONCE):
+        gone.update(await _lacking_everywhere(files[first : first + ASKED_AT_ONCE], voters, ask))
+    return gone
 
 
 async def _lacking_everywhere(files: list[str], voters: Mapping[str, bool], ask: Ask) -> list[str]:

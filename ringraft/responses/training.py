@@ -89,7 +89,10 @@ class RolledBack(TypedDict):
     excluded: list[GenerationRange]
     """The generations whose games the rollbacks so far exclude."""
     excluded_games: int | None
-    """How many games those have played; null if older games could not be counted in time."""
+    """Their games that no rule had excluded before; null if older games could not be counted in time."""
+    already_excluded_games: int | None
+    unplaced_items: int
+    """The items that stay although abandoned models may have played them. A warning has their positions."""
     cancelled: dict[str, int]
     warnings: list[str]
 
@@ -187,6 +190,7 @@ class Exclusion(TypedDict):
     file_name: str | None
     generations: list[int] | None
     version: int | None
+    positions: list[int] | None
     since: Time | None
     is_distrust: bool
     at: Time
@@ -251,6 +255,8 @@ class DatasetItems(TypedDict):
     next: int | None
     trainer: str | None
     """The worker that got the newest training, in lower case."""
+    gone: NotRequired[list[str]]
+    """Absent unless it was asked for and every voter has answered."""
 
 
 class Imported(TypedDict):

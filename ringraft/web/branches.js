@@ -34,13 +34,14 @@ export function branchesCard(branches) {
   );
 }
 
-function selection({ node, item, file, file_name: name, generations, version }) {
+function selection({ node, item, file, file_name: name, generations, version, positions }) {
   const conditions = [
     node && `worker ${node}`,
     item && `item ${item}`,
     file && `file ${name ?? shortHash(file)}`,
     generations && generationsIn([{ first: generations[0], last: generations[1] }]),
     version !== null && `version ${version}`,
+    positions && `positions ${positions.join("–")}`,
   ];
   return conditions.filter(Boolean).join(", ");
 }

@@ -2,6 +2,7 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -104,3 +105,26 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     answer(toy, "loop", "resume", loop)
     history = ["bad" if one["version"] == 2 else "good" for one in listed[:left]]
     assert words_of(undone["next_generation"])[: left + 1] == [*history, "good"], json.dumps(undone)
+
+
+def test_a_training_does_not_wait_for_the_expired_games_that_a_rollback_reaches(tmp_path):
+    flags = ("--set", "campaign.training_window=1")
+    with closing(Cluster(tmp_path, *flags, voters=1, environment=SECURED)) as toy:
+        toy.headers = {"Authorization": f"Bearer {SECRET}"}
+        toy.start().worker("w1", "--set", "worker.allow_code=true", "--set", "data.wait_s=3600", environment=SECURED)
+        add_game(toy, tmp_path / "game", "good")
+        expired = [{"games": 1, "files": [{"sha256": digit * 64, "bytes": 1}]} for digit in "12"]
+        toy.post("n1", "/datasets/toy/import", {"source": "0" * 64, "items": expired}).ok()
+        sizes = ("num_games=2", "games_per_item=1", "window=2", "rating_share=0")
+        loop = answer(toy, "loop", "start", "board_type=toy", "endless=true", *sizes)["id"]
+
+        def newest():
+            return toy.get("n1", "/models/toy").body.get("newest_generation", 0)
+
+        eventually(lambda: newest() >= 2)
+        answer(toy, "loop", "pause", loop)
+        answer(toy, "loop", "set", loop, "window=1000")
+        done = answer(toy, "model", "rollback", "toy", "--to", 1)
+        answer(toy, "loop", "resume", loop)
+        eventually(lambda: newest() >= done["next_generation"])
+        assert toy.get("n1", "/models/toy/generations").ok()["items"][-1]["window"]["first"] == 0

@@ -19,7 +19,7 @@ from ringraft.auth.principals import Role
 from ringraft.base.schema import Array, Boolean, Field, Integer, Object
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
-from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing
+from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing, on_no_voter
 from ringraft.responses.files import DataCheck, Lacking, MissingReference, ReferenceKind
 from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
@@ -65,8 +65,7 @@ class FileCheck:
         assert replicator is not None
         async with self._lock:
             catalog = replicator.catalog
-            voters = {self._service.node_id: True}
-            voters |= {one.node_id: one.connected for one in self._service.status().voters if one.node_id not in voters}
+            voters = self._voters()
             asked = {name for name, is_up in voters.items() if is_up and is_thorough}
 
             def is_cleared(sha256: str) -> bool:
@@ -86,6 +85,29 @@ class FileCheck:
                 log.error(message, len(found.files), found.references[0].by)
             replicator.missing, replicator.checked_catalog_id = found, catalog.catalog_id
             return found
+
+    async def gone(self, files: Sequence[str]) -> set[str]:
+        """Those of the files that neither a node nor the store has. Call it on the leader. Raises Undecided."""
+        replicator, voters = self._service.node.replicator, self._voters()
+        assert replicator is not None
+        suspects: list[str] = []
+        for first in range(0, len(files), ASKED_AT_ONCE):
+            for sha256 in files[first : first + ASKED_AT_ONCE]:
+                known = replicator.catalog.holders(sha256)
+                if (known is None or known[1] <= voters.keys()) and not self._is_stored(sha256):
+                    suspects.append(sha256)
+            await asyncio.sleep(0)
+        gone = await on_no_voter(suspects, voters, self._ask)
+        if gone and not all(voters.values()):
+            raise Undecided("a voter that is down may have the files")
+        return gone
+
+    def _voters(self) -> dict[str, bool]:
+        """Whether each voter is up, this one first."""
+        voters = {self._service.node_id: True}
+        return voters | {
+            one.node_id: one.connected for one in self._service.status().voters if one.node_id not in voters
+        }
 
     def _is_stored(self, sha256: str) -> bool:
         """Whether the object store has the file. Raises Undecided."""

@@ -21,10 +21,12 @@ from ringraft.training import catalog
 def description(manifest: Manifest) -> bytes:
     """The part of a game.yaml that is stored in the log. ``registered`` decodes it."""
     tune = manifest.stages.get("tune")
-    value = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
+    value: dict[str, Any] = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
     gate = {} if manifest.gate else {"gate": False}
     if (match := manifest.stages.get("match")) is not None and not match.warm:
         value["match_params"] = [name for name in manifest.params if f"params.{name}" in match.placeholders]
+    if manifest.has_state and "model" in manifest.stages["train"].placeholders:
+        value["state_with_model"] = True
     packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
     return packed
 

@@ -54,6 +54,12 @@ def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *
             f"the trainer's state of {key} stays, so trainings go on from it whatever model is; "
             f"to go back, use {rollback_line(key, 'GENERATION')}; to start afresh, use another name"
         )
+    elif (model := sha256_of(config.get("model"))) and not _has_state(tables, key) and _reads_only_state(tables, key):
+        found.append(
+            f"the trainer of {key} reads {{state}}, which is empty, so its first training starts from nothing "
+            f"whatever model is; to go on from that model's state and games, cancel {name} and start a loop under a "
+            f"new name with from={_generation_name(tables, key, model)} in place of model"
+        )
     elif "model" not in config and best and not takes_best:
         found.append(
             f"this loop starts without a model, although {key} has one; to go on from it, add model={best.hex()}"
@@ -112,6 +118,20 @@ def _from_nothing(tables: Tables, key: str) -> list[str]:
 def _uses_state(tables: Tables, key: str) -> bool:
     game = game_of(tables, TRAINING, key.partition(SEPARATOR)[0])
     return game is not None and game.has_state
+
+
+def _reads_only_state(tables: Tables, key: str) -> bool:
+    game = game_of(tables, TRAINING, key.partition(SEPARATOR)[0])
+    return game is not None and game.has_state and not unpacked_map(game.description).get("state_with_model")
+
+
+def _generation_name(tables: Tables, key: str, model: bytes) -> str:
+    """The name of a model in another run of the variant, such as ``hex8_2p:a@40``."""
+    variant = key.partition(SEPARATOR)[0]
+    for other in sorted(tables.ancestries.keys() - {key}):
+        if other.partition(SEPARATOR)[0] == variant and (number := generations.number_of(tables, other, model)):
+            return f"{other}@{number}"
+    return "NAME@N"
 
 
 def _has_state(tables: Tables, key: str) -> bool:

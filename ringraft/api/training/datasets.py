@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import cast
 
+from ringraft.api.files.check import FILE_CHECK
 from ringraft.api.server import lineage_warnings
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
@@ -16,6 +18,7 @@ from ringraft.api.training.dataset_names import NAMED, dataset_of, key_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Nullable, Object, String
+from ringraft.duties.missing_files import Undecided
 from ringraft.responses.parts import Items
 from ringraft.responses.training import (
     Dataset,
@@ -149,6 +152,17 @@ async def states(call: Call) -> StatesInUse:
 
 async def items(call: Call) -> DatasetItems:
     """Return a page of a dataset's items, oldest first. Workers of every release read their windows here."""
+    if not call.query.get("gone"):
+        return await _page(call)
+    await at_leader(call)
+    page = await _page(call)
+    with suppress(Undecided):
+        files = [file["sha256"] for item in page["items"] for file in item["files"]]
+        page["gone"] = sorted(await call.request.app[FILE_CHECK].gone(files))
+    return page
+
+
+async def _page(call: Call) -> DatasetItems:
     tables = call.node.replica.machine.tables
     dataset = datasets.games_of(tables, dataset_of(call).key)
     if call.query.get("born", dataset.born) != dataset.born:
@@ -265,6 +279,7 @@ def routes() -> list[Route]:
                                     refers=True),
                      "end": Field(POSITION, "The position after the last item."),
                      "born": Field(POSITION, "From the window. The request fails if that dataset was deleted."),
+                     "gone": Field(Boolean(), "Also find the page's files that no node has."),
                      "excluded": Field(Boolean(), "Also list the excluded items.")},
               problems=("not_found", "store_unavailable"), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               doc="A training item has `first`, `end` and `born` under `game_dataset.window`. Only a null `next` "

@@ -35,7 +35,7 @@ from ringraft.state.view import rfc3339, totals_view
 
 SLICE_S: Final = 0.002
 NUMBER: Final = Integer(0, COUNT_MAX)
-CONDITIONS: Final = ("node", "item", "file", "generations", "version")
+CONDITIONS: Final = ("node", "item", "file", "generations", "version", "positions")
 BODY: Final = Object(
     {
         "node": Field(NODE_ID, "The worker that played the games."),
@@ -45,6 +45,11 @@ BODY: Final = Object(
             Array(NUMBER, 2), "The first and the last generation that played; 0 is no model.", refers=True
         ),
         "version": Field(NUMBER, "The version of the game's code."),
+        "positions": Field(
+            Array(NUMBER, 2),
+            "The first and the last `position` of items, in place of all other conditions.",
+            refers=True,
+        ),
         "why": Field(String(WHY_CHARS_MAX), "A note that the dataset shows with the exclusion."),
         "dry_run": Field(Boolean(), "Only say what would change."),
     }
@@ -53,7 +58,7 @@ FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
 VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")}
 
 
-async def _pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
+async def listed_pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
     """Each page with the totals at its end, as ``Filter.of_page`` takes them. The caller's work is time-sliced too."""
     until_s = time.perf_counter() + SLICE_S
     for page in datasets.pages_of(tables, dataset, datasets.unlisted(tables, dataset).items, dataset.totals[0]):
@@ -69,7 +74,7 @@ async def count(
     """For each filter, the sums over the items that it excludes; and those over older items that are not counted."""
     found = [Totals()] * len(filters)
     if any(filters):
-        async for page, after in _pages(call.node.replica.machine.tables, dataset):
+        async for page, after in listed_pages(call.node.replica.machine.tables, dataset):
             found = [one.joined(rules.of_page(page, after).totals) for one, rules in zip(found, filters, strict=True)]
     older, uncounted = await older_games.count(call, dataset, *(one.selections for one in filters), wait_s=wait_s)
     return [one.joined(more) for one, more in zip(found, older, strict=True)], uncounted
@@ -79,10 +84,10 @@ async def kept_by_version(
     tables: Tables, dataset: DatasetRecord, rules: Sequence[Exclusion], versions: Iterable[int], first: int
 ) -> Counter[int]:
     """The games of each version that the rules do not exclude, among the listed items from position ``first`` on."""
-    found, now = Counter[int](), _filter(tables, rules)
+    found, now = Counter[int](), filter_with(tables, rules)
     wider = {version: Filter([*now.selections, Selection(version=version, first=first)]) for version in versions}
     if wider:
-        async for page, after in _pages(tables, dataset):
+        async for page, after in listed_pages(tables, dataset):
             for version in wider.keys() & {player[2] for player in players_of(page)}:
                 more, already = (one.of_page(page, after).totals.games for one in (wider[version], now))
                 found[version] += more - already
@@ -91,7 +96,7 @@ async def kept_by_version(
 
 async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:
     """The position of each item that the filter excludes, in order."""
-    async for page, after in _pages(tables, dataset):
+    async for page, after in listed_pages(tables, dataset):
         for position, is_excluded in enumerate(rules.of_page(page, after).numbers, page.before[0]):
             if is_excluded:
                 yield position
@@ -106,6 +111,7 @@ def rule_view(rule: Exclusion, *, is_distrust: bool = False) -> shown.Exclusion:
         "file_name": rule.file_name or None,
         "generations": None if own.generations is None else list(own.generations),
         "version": own.version,
+        "positions": [own.first, own.end - 1] if own.end and exclusions.is_by_position(own) else None,
         "since": rfc3339(own.since_wall_ms or None),
         "is_distrust": is_distrust,
         "at": rfc3339(rule.wall_ms),
@@ -123,7 +129,7 @@ def rules_view(tables: Tables, rules: Sequence[Exclusion]) -> list[shown.Exclusi
     return [*map(rule_view, rules), *(rule_view(one, is_distrust=True) for one in distrusts)]
 
 
-def _filter(tables: Tables, rules: Sequence[Exclusion]) -> Filter:
+def filter_with(tables: Tables, rules: Sequence[Exclusion]) -> Filter:
     return Filter([*(one.selection for one in rules), *exclusions.distrusted(tables)])
 
 
@@ -131,16 +137,30 @@ async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Se
     """What a request selects, and the name by which it gave its file. Raises Problem."""
     if not any(name in body for name in CONDITIONS):
         raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
+    for field in ("generations", "positions"):
+        if (ends := body.get(field)) is not None and (not ends or ends[0] > ends[-1]):
+            raise Problem("invalid_field", f"{field} is {ends}: give the first and the last, such as [41, 45]")
+    if "positions" in body:
+        return _by_position(call, dataset, body), ""
     span = body.get("generations")
-    if span is not None and (not span or span[0] > span[-1]):
-        raise Problem("invalid_field", f"generations is {span}: give the first and the last, such as [41, 45]")
     node, item = body.get("node", "").lower(), body.get("item", "").lower()
     selection = Selection(node, item, b"", span and (span[0], span[-1]), body.get("version"))
     if "file" not in body:
         return selection, ""
-    pages = (page async for page, _ in _pages(call.node.replica.machine.tables, dataset))
+    pages = (page async for page, _ in listed_pages(call.node.replica.machine.tables, dataset))
     sha256, name = await file_names.resolve(call, dataset, body["file"], pages)
     return replace(selection, file=sha256), name
+
+
+def _by_position(call: Call, dataset: DatasetRecord, body: Body) -> Selection:
+    first, last = body["positions"][0], body["positions"][-1]
+    if call.node.replica.machine.tables.version < exclusions.POSITIONS_SINCE:
+        raise Problem("upgrading", "positions needs release 0.5 on every voter: upgrade them first")
+    if others := [name for name in CONDITIONS if name in body and name != "positions"]:
+        raise Problem("conflict", f"positions cannot be combined with {others[0]}; leave one out")
+    if last >= dataset.totals[0]:
+        raise Problem("not_found", f"{dataset.key} has no position {last}; give positions below {dataset.totals[0]}")
+    return Selection(first=first, end=last + 1)
 
 
 async def _bounded(call: Call, dataset: DatasetRecord, selection: Selection, body: Body) -> Selection:
@@ -163,9 +183,9 @@ async def _still_excluding(
 ) -> tuple[Totals, list[shown.Exclusion]]:
     """The selected items that ``rules`` exclude, and the rules that cover the first of them in each page."""
     tables = call.node.replica.machine.tables
-    chosen, after_all = Filter([selection]), _filter(tables, rules)
+    chosen, after_all = Filter([selection]), filter_with(tables, rules)
     found, causes = Totals(), set[int]()
-    async for page, after in _pages(tables, dataset):
+    async for page, after in listed_pages(tables, dataset):
         own = chosen.of_page(page, after).numbers
         flags = after_all.of_page(page, after).numbers if own else b""
         pairs = zip(enumerate(items_of(page), page.before[0]), own, flags, strict=True) if flags else ()
@@ -219,7 +239,9 @@ async def _effect(
     rules: Sequence[Exclusion], *, is_excluding: bool,
 ) -> shown.ExclusionChanged:  # fmt: skip
     tables = call.node.replica.machine.tables
-    (were, are), uncounted = await count(call, dataset, exclusions.filter_of(tables, dataset), _filter(tables, rules))
+    (were, are), uncounted = await count(
+        call, dataset, exclusions.filter_of(tables, dataset), filter_with(tables, rules)
+    )
     if selection.file or selection.item:  # Its exclusion knows where it is, so no volume has to be searched.
         same = (
             one.selection

@@ -12,7 +12,7 @@ from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.query import PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training import exclusions, older_games
+from ringraft.api.training import exclusions, rollback_games
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
@@ -25,8 +25,8 @@ from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR, games_of
-from ringraft.state.training.decide.rollback import WHY, roll_back
-from ringraft.state.training.exclusions import Filter, rules_of
+from ringraft.state.training.decide.rollback import roll_back
+from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import game_name, versions_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.training.history.generations import generation_view, rollback_line
@@ -36,7 +36,7 @@ GENERATION = Integer(1, INTEGER_MAX)
 BODY = Object(
     {
         "to": Field(GENERATION, "The generation to go on from.", required=True),
-        "best": Field(GENERATION, "The generation that becomes the best model. Default: `to`."),
+        "best": Field(GENERATION, "The generation that becomes the best model: `to` or an ancestor. Default: `to`."),
         "keep_games": Field(Boolean(), "Do not exclude the games that later models played."),
         "dry_run": Field(Boolean(), "Only say what would change."),
     }
@@ -69,6 +69,7 @@ async def rollback(call: Call) -> RolledBack:
         warnings = [*check_files(call, target), *_gate_warnings(tables, target, best)]
         if best is not target:
             check_files(call, replace(best, state=()))
+    before, protected_from = rules_of(tables, key), rollback_games.first_protected(tables, key)
     if is_dry:
         decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
         if isinstance(decision, Rejected):
@@ -79,19 +80,16 @@ async def rollback(call: Call) -> RolledBack:
     else:
         answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
         rules = rules_of(call.node.replica.machine.tables, key)
-    games = await _excluded_games(call, key, rules)
+    tables, unplaced = call.node.replica.machine.tables, rollback_games.Stretch()
+    games, earlier = await rollback_games.counts(call, key, before, rules)
     if target is not None and not op.keeps_games:
-        warnings += await _code_warnings(call.node.replica.machine.tables, target, rules)
-    return cast(RolledBack, {**answer, "excluded_games": games, "dry_run": is_dry, "warnings": warnings})
-
-
-async def _excluded_games(call: Call, key: str, rules: Sequence[Exclusion]) -> int | None:
-    """The number of games that rollbacks exclude; None if some volumes were not read in time."""
-    if (dataset := call.node.replica.machine.tables.datasets.get(key)) is None:
-        return 0
-    own = Filter([one.selection for one in rules if one.why == WHY])
-    (excluded,), uncounted = await exclusions.count(call, dataset, own, wait_s=older_games.SHOW_S)
-    return None if uncounted.items else excluded.games
+        abandoned = tuple((one["first"], one["last"]) for one in answer["abandoned"])
+        unplaced = await rollback_games.unplaced(tables, target, abandoned, rules)
+        warnings += rollback_games.unplaced_warnings(key, unplaced)
+        warnings += await _code_warnings(tables, target, rules)
+    warnings += await rollback_games.gone_warnings(call, key, rules, protected_from)
+    counts = {"excluded_games": games, "already_excluded_games": earlier, "unplaced_items": unplaced.totals.items}
+    return cast(RolledBack, {**answer, **counts, "dry_run": is_dry, "warnings": warnings})
 
 
 async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:

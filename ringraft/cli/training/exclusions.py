@@ -14,12 +14,13 @@ from ringraft.cli.support.request import DRY_RUN, Answer
 HASH_CHARS = 12
 
 
-def _generations(_: click.Context, __: click.Parameter, value: str | None) -> list[int] | None:
+def _range(_: click.Context, option: click.Parameter, value: str | None) -> list[int] | None:
     if value is None:
         return None
     found = re.fullmatch(r"([0-9]{1,12})(?:-([0-9]{1,12}))?", value)
     if found is None or int(found[1]) > int(found[2] or found[1]):
-        raise click.BadParameter(f"{value!r} is not a generation such as 41, or a range such as 41-45")
+        noun = str(option.name).removesuffix("s")
+        raise click.BadParameter(f"{value!r} is not a {noun} such as 41, or a range such as 41-45")
     return [int(found[1]), int(found[2] or found[1])]
 
 
@@ -27,21 +28,24 @@ SELECTION = (
     click.option("--node", shell_complete=completion.node_ids, help="The games that this worker played."),
     click.option("--item", metavar="ID", help="The games of this self-play item."),
     click.option("--file", metavar="NAME_OR_SHA256", help="The games of the item that has this file."),
-    click.option("--generations", metavar="N[-M]", callback=_generations, help="The games that these models played."),
+    click.option("--generations", metavar="N[-M]", callback=_range, help="The games that these models played."),
     click.option("--version", type=click.IntRange(0), help="The games of this version of the game's code."),
+    click.option("--positions", metavar="N[-M]", callback=_range, help="The items at these places in the dataset."),
     DRY_RUN,
 )
 
 
 def checked(fields: dict[str, Any]) -> dict[str, Any]:
     """Raises UsageError if nothing is selected."""
-    if all(fields[name] is None for name in ("node", "item", "file", "generations", "version")):
-        raise click.UsageError("say which games: give --node, --item, --file, --generations or --version")
+    if all(fields[name] is None for name in ("node", "item", "file", "generations", "version", "positions")):
+        raise click.UsageError("say which games: give --node, --item, --file, --generations, --version or --positions")
     return {**fields, "dry_run": fields["dry_run"] or None}
 
 
 def flags(rule: Answer) -> str:
     """The options that select what an exclusion covers."""
+    if positions := rule.get("positions"):
+        return f"--positions {positions[0]}-{positions[1]}"
     span = rule["generations"] and "-".join(map(str, dict.fromkeys(rule["generations"])))
     values = {**rule, "file": rule["file"] and rule["file"][:HASH_CHARS], "generations": span}
     names = ("node", "item", "file", "generations", "version", "since")

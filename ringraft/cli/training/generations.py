@@ -146,7 +146,7 @@ def _told(done: Mapping[str, Any]) -> list[str]:
     if is_dry:
         lines.append("Nothing was changed (--dry-run).")
     elif left != number or was:
-        option = "" if left_best in (None, left) else f" --best {left_best}"
+        option = "" if left_best is None or left_best >= left else f" --best {left_best}"
         lines.append(f"To undo it: ringraft model rollback {key} --to {left}{option}")
     return lines
 
@@ -155,6 +155,10 @@ def _excluded_text(done: Mapping[str, Any]) -> str:
     if not done["excluded"]:
         return "none"
     games, players = done["excluded_games"], f"generations {ranges_text(done['excluded'])}"
-    if games == 0:
-        return f"none, because {players} played no games"
-    return f"any that {players} played" if games is None else f"{games:,}, which {players} played"
+    if games is None:
+        return f"any that {players} played"
+    notes = [f"{earlier:,} were excluded already"] if (earlier := done.get("already_excluded_games")) else []
+    notes += ["games without a generation stay, as the warning says"] if done.get("unplaced_items") else []
+    if games:
+        return "; ".join([f"{games:,}, which {players} played", *notes])
+    return "; ".join(["none", *notes]) if notes else f"none, because {players} played no games"

@@ -104,7 +104,7 @@ def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, 
     """
     last = Totals(*(end or dataset.totals))
     if (rules := filter_of(tables, dataset)) or dataset.opened:
-        start, held, _ = _filtered_start(tables, dataset, rules, size, last)
+        start, held, _ = filtered_start(tables, dataset, rules, size, last)
         left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
         return Window((dataset.born, start[:], last[:]), left_out[:] if left_out.items else None)
     start, _ = _last_position(tables, dataset, lambda one: one < last and _is_reached(last.since(one), size))
@@ -117,7 +117,7 @@ def volume_wanted(
     tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None
 ) -> VolumeRecord | None:
     """The closed volume that keeps such a window from reaching its size."""
-    return _filtered_start(tables, dataset, filter_of(tables, dataset), size, Totals(*(end or dataset.totals)))[2]
+    return filtered_start(tables, dataset, filter_of(tables, dataset), size, Totals(*(end or dataset.totals)))[2]
 
 
 def _is_reached(held: Totals, size: WindowSize) -> bool:
@@ -128,7 +128,7 @@ def _is_short(held: Totals, size: WindowSize) -> bool:
     return held.files <= WINDOW_FILES_MAX and not _is_reached(held, size)
 
 
-def _filtered_start(
+def filtered_start(
     tables: TrainingTables, dataset: DatasetRecord, rules: Filter, size: WindowSize, end: Totals
 ) -> tuple[Totals, Totals, VolumeRecord | None]:
     """The totals before a window, the sums over its items, and the closed volume at which it had to stop."""

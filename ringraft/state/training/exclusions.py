@@ -26,6 +26,7 @@ from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageR
 
 ORIGINS_SINCE = 8
 """The command version that introduced origins and exclusions."""
+POSITIONS_SINCE = 9
 SEARCHES_MAX = 8
 """Up to this many files and items are searched for in a page's bytes. With more, decoding the page is quicker."""
 PAGES_SPARE = 256
@@ -44,6 +45,11 @@ def matches(selection: Selection, position: int, one: Played) -> bool:
         and is_player(selection, origin.generation, origin.version)
         and (not selection.file or any(sha256 == selection.file for sha256, _ in one.files))
     )
+
+
+def is_by_position(selection: Selection) -> bool:
+    """Whether it has no other condition, so that it also matches items without an origin."""
+    return selection.end is not None and selection == Selection(first=selection.first, end=selection.end)
 
 
 def is_player(selection: Selection, generation: int | None, version: int | None) -> bool:
@@ -85,6 +91,7 @@ class Filter:
             else:
                 self._others.append(one)
         self._named_first = min((one.first for some in self._named.values() for one in some), default=None)
+        self._has_positions = any(map(is_by_position, self._others))
         self._has_items = any(one.item and not one.file for one in self.selections)
 
     def __bool__(self) -> bool:
@@ -115,7 +122,7 @@ class Filter:
             return Excluded(b"\x01" * (after.items - first), after.since(Totals._make(page.before)))
         summary = summary_of(page) if self._by_node or self._others else Summary()
         found, count = self._by_origin(summary, first), len(summary.node_numbers)
-        if found is None or self._may_be_named(page, after):
+        if found is None or self._may_be_named(page, after) or (self._has_positions and not page.origins):
             items = list(enumerate(items_of(page), first))
             found, count = {position - first for position, one in items if self.excludes(position, one)}, len(items)
         if not found:
@@ -127,7 +134,9 @@ class Filter:
 
     def _covers(self, page: GamesPageRecord, end: int) -> bool:
         """Whether selections of generations or versions have the whole page, as after a rollback."""
-        return bool(self._others) and self.covers([one[1:] for one in players_of(page)], page.before[0], end)
+        if not self._others:
+            return False
+        return self.covers([one[1:] for one in players_of(page)] or [(None, None)], page.before[0], end)
 
     def covers(self, players: Sequence[tuple[int | None, int | None]], first: int, end: int) -> bool:
         """Whether all games of these generations and versions are excluded from position ``first`` up to ``end``."""
@@ -211,6 +220,8 @@ def including(rules: Sequence[Exclusion], given: Selection) -> tuple[Exclusion, 
 
     Other rules stay, so a damaged file stays excluded when its worker's or its generation's games come back.
     """
+    if is_by_position(given):
+        return tuple(rule for rule in rules if rule.selection != given)
     kept: list[Exclusion] = []
     for rule in rules:
         own = rule.selection

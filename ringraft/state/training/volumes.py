@@ -94,6 +94,12 @@ def is_all_excluded(volume: VolumeRecord, rules: Filter) -> bool:
     return rules.volumes[volume.number]
 
 
+def without_generation(volume: VolumeRecord) -> Totals:
+    """The sums over the items whose generation is unknown, as far as the summary tells."""
+    players = _decode_summary(volume.summary).players if volume.summary else ()
+    return Totals(*map(sum, zip(*(sums for generation, _, sums in players if generation is None), strict=True)))
+
+
 def sealable_end(tables: TrainingTables, dataset: DatasetRecord, needed_from: int) -> int:
     """The end of the pages that make the next volume; ``first_page`` if none is due.
 

@@ -428,7 +428,9 @@ class Attempt:
         shared = self._services.shared_inputs
         self._until_report().enter_context(staging.holding((*files, *named_files(self._item.get("progress")))))
         await shared.check(files)
-        missing = await staging.fetch(files, note)
+        dataset = self._item.get("game_dataset") or {}
+        find_gone = partial(self._services.windows.gone, dataset) if dataset.get("window") else None
+        missing = await staging.fetch(files, note, find_gone)
         if missing and not self._executor.can_do_without(self._resolved.config, missing):
             raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
         for name in missing:

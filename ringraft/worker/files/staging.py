@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -39,6 +39,9 @@ class Wait(str):
     """A note for an item's log that says why its attempt cannot go on. It starts with ``waiting``."""
 
     __slots__ = ()
+
+
+FindGone = Callable[[], Awaitable[Collection[str]]]
 
 
 class Transfer(Protocol):
@@ -100,15 +103,19 @@ class Staging:
         if (task := task or asyncio.current_task()) is not None and task in self._fetched:
             self._fetched.pop(task).close()
 
-    async def fetch(self, names: Collection[str], note: Callable[[str], None]) -> dict[str, str]:
+    async def fetch(
+        self, names: Collection[str], note: Callable[[str], None], find_gone: FindGone | None = None
+    ) -> dict[str, str]:
         """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
 
         ``note`` receives a message if there is a wait. A failing object store is waited for without a limit.
-        The files stay until ``release_fetched``.
+        The files stay until ``release_fetched``. Those that ``find_gone`` returns are not waited for.
         """
         if names:
             self._hold_for_task(names)
         missing = await self.try_fetch(names, note)
+        known = await find_gone() if missing and self._wait_s and find_gone else ()
+        gone = {name: missing.pop(name) for name in known if name in missing}
         ends_s = asyncio.get_running_loop().time() + self._wait_s
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
@@ -119,7 +126,7 @@ class Staging:
             missing = await self.try_fetch(missing, note)
             if not missing:
                 note("the files have arrived")
-        return missing
+        return missing | gone
 
     async def try_fetch(self, names: Collection[str], note: Callable[[str], None] | None = None) -> dict[str, str]:
         """Like ``fetch``, without waiting for files that no node can provide. Raises OSError.

@@ -17,7 +17,7 @@ import tarfile
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -98,7 +98,7 @@ class Windows:
             changed = [sha256 for sha256, time_ms in new if f"{time_ms}-{sha256}" in sizes]
             await in_thread(list, map(self._staging.files.store.verify, changed))
             note(f"the window has {len(files)} files, of which {len(new)} are new to this worker")
-            missing = await self._staging.fetch([sha256 for sha256, _ in new], note)
+            missing = await self._staging.fetch([sha256 for sha256, _ in new], note, lambda: self.gone(dataset))
             for some in _steps([file for file in new if file[0] not in missing]):
                 paths |= await in_thread(_placed, self._staging, directory, some)
         window = dataset["window"]
@@ -154,21 +154,33 @@ class Windows:
 
     async def _read(self, dataset: Mapping[str, Any]) -> Files:
         """The window's files. One that several items have produced counts as of the first."""
-        window, times = dataset["window"], dict[str, int]()
+        times: dict[str, int] = {}
+        async for page in self._pages(dataset):
+            for item in page["items"]:
+                for time_ms, file in enumerate(item["files"], item["time_ms"]):
+                    times.setdefault(file["sha256"], time_ms)
+        return list(times.items())
+
+    async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
+        """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
+        try:
+            return [sha256 async for page in self._pages(dataset, gone="true") for sha256 in page.get("gone", ())]
+        except ClientError:  # Voters before release 0.5 refuse the question.
+            return []
+
+    async def _pages(self, dataset: Mapping[str, Any], **options: str) -> AsyncIterator[Mapping[str, Any]]:
+        window = dataset["window"]
         first = window["first"] if window["files"] else None
         while first is not None:
-            query = {"first": str(first), "end": str(window["end"]), "born": str(window["born"])}
+            query = {"first": str(first), "end": str(window["end"]), "born": str(window["born"]), **options}
             try:
                 page = await self._cluster.get(f"/datasets/{dataset['dataset']}/items", params=query)
             except ApiError as error:
                 if error.status != 404:
                     raise
                 raise ArgumentError(error.detail) from None
-            for item in page["items"]:
-                for time_ms, file in enumerate(item["files"], item["time_ms"]):
-                    times.setdefault(file["sha256"], time_ms)
+            yield page
             first = page["next"]
-        return list(times.items())
 
 
 def link_names(files: Iterable[Path]) -> Iterator[str]:

@@ -3,6 +3,7 @@
 import hashlib
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -18,6 +19,7 @@ from ringraft.duties.missing_files import Missing
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.training import COLLAPSED_MIN, of_training
 from ringraft.state import invariants
+from ringraft.state.commands import Configure
 from ringraft.state.model import Command
 from ringraft.state.records import AncestryRecord
 from ringraft.training.controller.run import decide
@@ -275,6 +277,100 @@ async def test_a_rollback_counts_the_games_that_it_excludes(run):
     games = (await run.get("/datasets/toy"))["excluded"]["games"]
     assert dry["excluded_games"] == done["excluded_games"] == games > 0
     assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("--to 4")
+
+
+async def test_a_rollback_does_not_count_what_another_rule_had_excluded(run):
+    await run.start("endless")
+    await run.until_after(4, "training")
+    before = (await run.post("/datasets/toy/exclude", generations=[3]))["excluded"]["games"]
+    done = await run.post("/models/toy/rollback", to=2)
+    assert done["excluded_games"] == (await run.get("/datasets/toy"))["excluded"]["games"] - before
+    assert done["already_excluded_games"] == before > 0
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_rollback_to_the_newest_generation_stops_the_training_in_flight(run, kind):
+    await run.start(kind)
+    report_late = await run.late_report(2, "training")
+    done = await run.post("/models/toy/rollback", to=2)
+    assert (done["status"], done["cancelled"], done["abandoned"]) == ("rolled_back", {"training": 1}, [])
+    await report_late()
+    assert (await run.get("/datasets/toy"))["state"]["files"] == [run.model(2)]
+    assert await run.until_after(3, "training") and run.tables.generations[KEY, 3].parent == 2
+
+
+async def test_a_best_model_that_the_rollback_abandons_is_refused(run):
+    await run.start("endless")
+    await run.until_after(3, "training")
+    status, problem, _ = await run.api.post("/models/toy/rollback", {"to": 1, "best": 3})
+    assert (status, problem["detail"]) == (409, Naming("best is 3", "generation 1"))
+    assert (await run.get("/models/toy"))["abandoned"] == []
+
+
+async def imported(run, name, **origin):
+    """Import an item of five games, and return its position."""
+    made = hashlib.sha256(name.encode()).hexdigest()
+    item = {"games": 5, "files": [{"sha256": made, "bytes": 1}], **origin}
+    await run.post("/datasets/toy/import", source=made, items=[item])
+    return run.tables.datasets[KEY].totals[0] - 1
+
+
+async def kept_games(run):
+    return {one["position"]: one for one in (await run.get("/datasets/toy/items"))["items"]}
+
+
+async def test_games_without_a_generation_stay_and_the_warning_has_their_positions(run):
+    early = await imported(run, "before any model")
+    await run.start("endless")
+    await run.until_after(3, "selfplay")
+    unknown = await imported(run, "as in release 0.3")
+    renumbered = await imported(run, "of an export", model=run.model(3), generation=40)
+    good = await imported(run, "of a model that stays", model=run.model(1))
+    done = await run.post("/models/toy/rollback", to=2)
+    assert done["warnings"] == [Naming("10 games", f"dataset exclude {KEY} --positions {unknown}-{renumbered}")]
+    assert "played no games" not in "".join(_told(done))
+    for span in ([unknown, renumbered], [early]):
+        await run.post("/datasets/toy/exclude", positions=span)
+    assert (await kept_games(run)).keys() & {early, unknown, renumbered, good} == {good}
+    assert (await run.post("/models/toy/rollback", to=2))["warnings"] == []
+    await run.post("/datasets/toy/include", positions=[early])
+    assert (await kept_games(run)).keys() & {early, unknown, renumbered} == {early}
+    for wrong, code in (({"positions": [0, 999]}, 404), ({"positions": [0], "node": "w1"}, 409)):
+        assert (await run.api.post("/datasets/toy/exclude", wrong))[0] == code
+
+
+async def test_imported_games_that_only_have_an_abandoned_number_stay(run):
+    await run.start("endless")
+    training = await run.until_after(3, "training")
+    foreign = await imported(run, "of another run", model="f" * 64, generation=3)
+    await run.post("/work/complete", **await run.report(training))
+    await run.until_after(5, "training")
+    before = await kept_games(run)
+    done = await run.post("/models/toy/rollback", to=2)
+    assert (done["excluded"], done["warnings"]) == ([{"first": 3, "last": 5}], [])
+    assert [position for position, one in (await kept_games(run)).items() if one["generation"] > 2] == [foreign]
+    assert (await run.post("/models/toy/rollback", to=2))["status"] == "unchanged"
+    await run.post("/models/toy/rollback", to=5)
+    assert await kept_games(run) == before
+
+
+async def test_a_rollback_warns_of_games_that_are_gone(run):
+    limits = replace(run.tables.limits, training_window=1)
+    await run.api.node.replica.submit(Command(Configure(limits)), deadline_s=HANG_S)
+    await run.post("/loop/start", **TOY, **SIZES, endless=True, window=2)
+    await run.until_after(4, "training")
+    for is_dry in (True, False):
+        done = await run.post("/models/toy/rollback", to=2, dry_run=is_dry)
+        assert done["warnings"] == [Naming("2 of the 2 files", "gone")]
+
+
+async def test_a_model_does_not_reach_a_trainer_that_reads_only_its_state(run):
+    await run.start("endless")
+    await run.until_after(2, "training")
+    started = await run.post("/loop/start", **TOY, name="fork", model="toy@2")
+    assert Naming("from nothing", f"from={KEY}@2") in started["warnings"]
+    forked = await run.post("/loop/start", **TOY, name="other", **{"from": f"{KEY}@2"})
+    assert Naming("from nothing") not in forked["warnings"]
 
 
 async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_with_the_rollback(run, add):

@@ -13,7 +13,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, RecordId, deci
 from ringraft.state.queue.records import Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training.datasets import Window
-from ringraft.state.training.exclusions import excluding, including, rules_of
+from ringraft.state.training.exclusions import POSITIONS_SINCE, excluding, including, is_by_position, rules_of
 from ringraft.state.training.records import Exclusion, ExclusionsRecord, Selection, TrainingTables
 
 RULES_MAX = 1000
@@ -46,7 +46,7 @@ def _changed(
         return Rejected("not_found", f"there is no dataset {op.key}")
     if source := tables.datasets[op.key].games_from:
         return Rejected("conflict", f"{op.key} trains on the games of {source}: exclude or include them there")
-    if (fault := _fault(op.selection)) is not None:
+    if (fault := _fault(tables, op.selection)) is not None:
         return Rejected("invalid_field", f"the selection {fault}")
     if isinstance(records := with_rules(tables, op.key, rules), Rejected):
         return records
@@ -56,7 +56,9 @@ def _changed(
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
-def _fault(one: Selection) -> str | None:
+def _fault(tables: TrainingTables, one: Selection) -> str | None:
+    if is_by_position(one) and tables.version >= POSITIONS_SINCE:
+        return None if 0 <= one.first < (one.end or 0) else "has no positions"
     if not (one.node or one.item or one.file or one.generations or one.version is not None):
         return "names no worker, item, file, generation or version"
     if any(len(name) > NAME_CHARS_MAX or name != name.lower() for name in (one.node, one.item)):

@@ -16,7 +16,7 @@ from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of, source_of
+from ringraft.state.training.datasets import SEPARATOR, key_of, pages_of, source_of, unlisted
 from ringraft.state.training.decide.choice import Choice
 from ringraft.state.training.decide.dataset import with_state
 from ringraft.state.training.decide.exclusion import with_rules
@@ -25,8 +25,10 @@ from ringraft.state.training.decide.promotion import promote_in
 from ringraft.state.training.exclusions import excluding, including, rules_of
 from ringraft.state.training.generations import Ranges, abandoned_by, is_within
 from ringraft.state.training.health import health_of
+from ringraft.state.training.pages import summary_of
 from ringraft.state.training.records import (
     AncestryRecord,
+    DatasetRecord,
     Exclusion,
     GenerationRecord,
     Rollback,
@@ -34,6 +36,11 @@ from ringraft.state.training.records import (
     TrainingTables,
 )
 
+EXACT_SINCE = 9
+"""From this version on, a rollback stops the trainings in flight even if it changes nothing else, refuses a best model
+that it abandons, and spares imported games that only have the number of an abandoned generation."""
+GAPS_MAX = 16
+"""The most stretches of such games that one range of generations spares. Each costs a rule."""
 ROLLBACKS_MAX = 100
 """The most rollbacks of a variant or an experiment that were followed by a new generation."""
 WHY = "abandoned by a rollback"
@@ -54,9 +61,8 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
         op = replace(op, keeps_games=True)  # Its models have played none of its games.
     before, left = generations.ancestry_of(tables, op.key), generations.head(tables, op.key)
     after = _with_rollback(before, Rollback(op.to, before.newest, left, at.wall_ms, op.by, op.keeps_games), target)
-    if len(after.rollbacks) > ROLLBACKS_MAX:
-        message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
-        return Rejected("queue_full", message)
+    if (refusal := _refusal(tables, op, after)) is not None:
+        return refusal
     rules = _exclusions(tables, op, before.abandoned, after.abandoned, at.wall_ms)
     records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, chosen.model, "", at)
     if isinstance(records, Rejected) or isinstance(promotion, Rejected):
@@ -64,16 +70,18 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     dataset, choice = tables.datasets.get(op.key), Choice(tables, op.key, chosen.model, at)
     has_other_state = (dataset.state if dataset else ()) != target.state
     is_changed = bool(records or promotion.records or has_other_state or left != op.to)
+    choice.stop_judging(is_rollback=True)
+    if not is_changed and tables.version < EXACT_SINCE:
+        choice.cancelled.clear()
     more = {"best": chosen.number, "best_model": chosen.model.hex(), "changes_state": has_other_state}
     answer = Done(_answer(tables, target, after, rules, choice.cancelled) | more)
-    if not is_changed:
+    if not is_changed and not choice.cancelled:
         return Decision(Done(answer.value | {"status": "unchanged"}), key_lifetime=key_lifetime(tables, at))
 
     def is_abandoned(model: bytes) -> bool:
         numbers = tables.indexes.model_generations.get((op.key, model), ())
         return bool(numbers) and all(is_within(after.abandoned, number) for number in numbers)
 
-    choice.stop_judging(is_rollback=True)
     choice.stop_playing(lambda item, model: is_abandoned(model) and not (op.keeps_games and item.is_leased))
     records |= {**promotion.records, **choice.records, ("ancestry", op.key): after}
     best = records.get(("config", op.key)) or tables.configs[op.key]
@@ -91,6 +99,16 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     data = {"config": op.key, "generation": op.to, "model": target.model.hex(), "left": left, "by": op.by}
     events = [("MODEL_ROLLED_BACK", data), *promotion.events, *choice.events]
     return Decision(answer, choice.items, events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def _refusal(tables: TrainingTables, op: ops.RollBack, after: AncestryRecord) -> Rejected | None:
+    if len(after.rollbacks) > ROLLBACKS_MAX:
+        message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
+        return Rejected("queue_full", message)
+    if tables.version >= EXACT_SINCE and is_within(after.abandoned, op.best):
+        message = f"best is {op.best}, but a rollback to {op.to} abandons that generation"
+        return Rejected("conflict", f"{message}: leave best out, or name an ancestor of generation {op.to}")
+    return None
 
 
 def _with_rollback(ancestry: AncestryRecord, new: Rollback, target: GenerationRecord) -> AncestryRecord:
@@ -122,12 +140,46 @@ def _exclusions(
         branch = generations.generation(tables, op.key, first - 1)
         is_placed = branch is not None and branch.span and branch.span[0] == dataset.born
         position = max(dataset.inherited, branch.position if branch and is_placed else 0)
-        selection = Selection(generations=(first, last), first=position)
-        if not any(one.selection == selection for one in own):
+        whole = Selection(generations=(first, last), first=position)
+        parts = _without_namesakes(tables, dataset, whole) if tables.version >= EXACT_SINCE else [whole]
+        if not {one.selection for one in own}.issuperset(parts):
             own = including(own, Selection(generations=(first, last)))
-            own = excluding(own, Exclusion(selection, wall_ms, op.by, WHY))
+            for selection in parts:
+                own = excluding(own, Exclusion(selection, wall_ms, op.by, WHY))
     kept = [one for one in rules if one.why != WHY or one in own]
     return (*kept, *(one for one in own if one not in kept))
+
+
+def _without_namesakes(tables: TrainingTables, dataset: DatasetRecord, whole: Selection) -> list[Selection]:
+    """Split a selection of generations around the listed games that other models played under those numbers."""
+    assert whole.generations is not None
+    if not dataset.imports and generations.ancestry_of(tables, dataset.key).forked_from is None:
+        return [whole]
+    selected = (whole.generations,)
+
+    def is_namesake(model: bytes, number: int) -> bool:
+        own = tables.indexes.model_generations.get((dataset.key, model), ())
+        is_forgotten = (dataset.key, number) not in tables.generations
+        return bool(model) and not is_forgotten and not any(is_within(selected, one) for one in own)
+
+    parts, first, has_own = list[Selection](), whole.first, whole.first < unlisted(tables, dataset).items
+    for page in pages_of(tables, dataset, whole.first, dataset.totals[0]):
+        summary = summary_of(page)
+        namesakes = {
+            place: is_namesake(model, number)
+            for place, (model, number, _) in enumerate(summary.players)
+            if number is not None and is_within(selected, number)
+        }
+        if not any(namesakes.values()):
+            has_own = has_own or bool(namesakes)
+            continue
+        for position, place in enumerate(summary.player_numbers, page.before[0]):
+            if position >= first and place in namesakes and len(parts) < GAPS_MAX:
+                if namesakes[place]:
+                    parts += [replace(whole, first=first, end=position)] if has_own else []
+                    first = position + 1
+                has_own = not namesakes[place]
+    return [*parts, replace(whole, first=first)]
 
 
 def _still_abandoned(rules: Sequence[Exclusion], abandoned: Ranges, to: int) -> tuple[Exclusion, ...]:
@@ -167,6 +219,8 @@ def _answer(
     key = target.key
     best = tables.configs[key].model if key in tables.configs else b""
     excluded = sorted(one.selection.generations for one in rules if one.why == WHY and one.selection.generations)
+    if tables.version >= EXACT_SINCE:
+        excluded = list(dict.fromkeys(excluded))
     return {
         "status": "rolled_back",
         "config": key,
