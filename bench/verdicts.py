@@ -70,6 +70,8 @@ class Run:
         self.best: str | None = None
         self.earlier: tuple[tuple[int, str], ...] = ()
         self.pool = Pool()
+        self.facts: dict[str, Any] = {}
+        """What else the cluster tells the planners."""
         self.games = self.rating_games = 0
 
     def generations(self) -> Iterator[int]:
@@ -89,12 +91,15 @@ class Run:
             list(self._follow(plan_item(f"w{generation}", "w", GAME | config | {"played": SELFPLAY_GAMES})))
             yield generation
 
+    def lead(self, model: str, opponent: str) -> float:
+        return self.strength[model] - self.strength[opponent]
+
     def _follow(self, plan: Mapping[str, Any] | None) -> Iterator[Mapping[str, Any]]:
         """Run a plan's steps. Yield each one's result when its items have finished."""
         done: dict[str, FinishedItem] = {}
         while plan is not None:
             known = {"earlier": [{"number": number, "model": model} for number, model in self.earlier]}
-            config = {**plan["config"], "promoted": self.best, CLUSTER_FIELD: known}
+            config = {**plan["config"], "promoted": self.best, CLUSTER_FIELD: known | self.facts}
             step = PLANNERS[config["planner"]](plan["work_id"], config, done)
             if "promote" in step.result:
                 self.earlier = with_replaced(self.earlier, self.best) if self.best else ()
@@ -132,7 +137,7 @@ class Run:
         """Play a match. As with a real program, a repeated seed repeats the games."""
         players = config["candidate"], config["opponent"]
         rng = random.Random(f"{self.seed} {config.get('seed', work_id)} {config['first_game']} {players}")
-        score = expected_score(self.strength[players[0]] - self.strength[players[1]])
+        score = expected_score(self.lead(*players))
         draw = 2 * self.case.draws * min(score, 1 - score)
         outcomes = rng.choices("wdl", (score - draw / 2, draw, 1 - score - draw / 2), k=config["num_games"])
         return {"wins": outcomes.count("w"), "draws": outcomes.count("d"), "losses": outcomes.count("l")}

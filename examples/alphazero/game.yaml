@@ -11,6 +11,11 @@ params:
   channels: 32           # channels and blocks size a new network; a trained model keeps its size
   blocks: 2
 
+# Defaults for the fields of "ringraft loop start".
+loop:
+  on_collapse: rollback
+  on_plateau: pause
+
 # A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines;
 # the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.
 selfplay:

@@ -20,6 +20,16 @@ params:
   batch: 128
   lr_scale: 40
 
+# Defaults for the fields of "ringraft loop start".
+loop:
+  endless: true
+  num_games: 400
+  games_per_item: 100
+  window_games: 1200
+  lead_games: 800
+  on_collapse: rollback
+  on_plateau: pause
+
 # For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage. pool.yaml rents them.
 selfplay:
   command: [bash, selfplay.sh, "{model}", "{num_games}", "{seed}", "{out}",

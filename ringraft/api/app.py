@@ -72,7 +72,7 @@ from ringraft.auth.principals import Credentials, Role
 from ringraft.base.clock import STEADY
 from ringraft.base.loops import Loops
 from ringraft.problems.listing import LOOK_S
-from ringraft.problems.training import RATINGS_EVERY_S
+from ringraft.problems.strength import RATINGS_EVERY_S
 from ringraft.replica.replica import Replica
 from ringraft.responses.parts import Json
 from ringraft.state.model import Limits

@@ -14,6 +14,7 @@ from ringraft.base.schema import (
     INTEGER_MAX,
     Array,
     Boolean,
+    Choice,
     Either,
     Integer,
     Map,
@@ -63,7 +64,7 @@ def coerce(schema: Schema, value: Any, is_null: Callable[[Any], bool] = lambda v
             given = [name for name in fields if name in value and not is_null(value[name])]
             known = {name: coerce(fields[name].type, value[name], is_null) for name in given}
             return {name: each for name, each in value.items() if name not in fields} | known
-        case String(), _:
+        case (String(), _) | (Choice(), str()):
             return text(value)
     return value
 

@@ -127,6 +127,10 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
         """Continue a paused or failed loop, with its newest code."""
         return await self._write("/loop/resume", {"id": plan_id}, key)
 
+    async def recover(self, plan_id: str, *, to: int | None = None, key: str | None = None) -> training.LoopRecovered:
+        """Go on from a generation, by default the strongest, with the settings and the code that trained it."""
+        return await self._write("/loop/recover", {"id": plan_id, **({} if to is None else {"to": to})}, key)
+
     async def change(
         self, plan_id: str, settings: Mapping[str, Any] | None = None, /, *, key: str | None = None, **more: Any
     ) -> training.LoopChanged:

@@ -22,6 +22,7 @@ from ringraft.state.training import datasets
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.pages import items_of
 from ringraft.state.training.volumes import volumes_of
+from ringraft.training.controller.kept_states import with_kept_window
 
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
@@ -32,6 +33,8 @@ PAGE_ITEMS: Final = 32
 ITEMS_AT_ONCE: Final = 1000
 """The same, where only trainings are looked at."""
 FILES_AT_ONCE: Final = 1000
+OWN_GAMES_GENERATIONS: Final = 3
+"""Without a gate, the games that a model played have all arrived so many generations later."""
 STAGE_TYPES: Final = frozenset({"selfplay", "training", "evaluation", "plan"})
 STAGE_INPUTS: Final = ("model", "candidate", "opponent", "files")
 """The fields of a game's item that name its inputs."""
@@ -125,7 +128,7 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
         after_seq = page[-1].spec.seq
         yield NOTHING
     for key in list(tables.datasets):
-        yield from _of_windows(tables, key, trainings.get(key, ()))
+        yield from _of_windows(tables, key, [*trainings.get(key, ()), *_kept_windows(tables, key)])
     # No run needs a game record, so the loss of one raises no alarm.
     for sample in list(tables.samples.values()):
         yield _possible(_hex(file.sha256 for item in sample.items for file in item.files))
@@ -142,13 +145,30 @@ def _window_of(tables: Tables, item: Item) -> _Window | None:
     return _Window(first, span[2][0], OTHER if item.end else GAMES, by)
 
 
+def _kept_windows(tables: Tables, key: str) -> Iterator[_Window]:
+    """The games of a dataset that a run would train on after a rollback to a generation whose window is kept."""
+    dataset = tables.datasets.get(key)
+    if dataset is None:
+        return
+    for run in (key, *datasets.trainers_on(tables, key)):
+        for number in with_kept_window(tables, run):
+            generation = tables.generations.get((run, number))
+            if generation is None or generation.span is None or generation.span[0] != dataset.born:
+                continue
+            later = tables.generations.get((run, number + OWN_GAMES_GENERATIONS))
+            first, end = generation.span[1][0], generation.span[2][0]
+            own_end = dataset.totals[0] if later is None else later.position
+            # Its own games count up to another window, because self-play may go on without any training.
+            yield _Window(first, min(own_end, end + (end - first)), OTHER, f"generation {number} of {run}")
+
+
 class Needed(NamedTuple):
     """The positions in a dataset that windows have."""
 
     first: int
     """The next trainings have those from here on."""
     queued: dict[str, range]
-    """Those of each training in the queue, by its id."""
+    """Those of each training in the queue by its id, and those of the generations whose windows are kept."""
 
     def trainings_in(self, first: int, end: int) -> list[str]:
         """The trainings in the queue that have a position from ``first`` up to ``end``."""
@@ -164,6 +184,7 @@ async def needed_of(tables: Tables, key: str) -> Needed:
                 queued[item.spec.work_id] = range(window.first, window.end)
         after_seq = page[-1].spec.seq
         await asyncio.sleep(0)
+    queued |= {window.by: range(window.first, window.end) for window in _kept_windows(tables, key)}
     if (dataset := tables.datasets.get(key)) is None:
         return Needed(0, queued)
     return Needed(min(datasets.window_start(tables, dataset, one).items for one in next_sizes(tables, dataset)), queued)

@@ -29,7 +29,9 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document
+from ringraft.games.description import OPTIONS
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
+from ringraft.games.loop_fields import LOOP_FIELDS
 from ringraft.worker.files.artifacts import data_matcher
 
 FILE_NAME: Final = "game.yaml"
@@ -94,6 +96,17 @@ _OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     },
 }
 """The fields that only one stage has."""
+_LOOP: Final = Object(
+    {name: field for name, field in LOOP_FIELDS.items() if name not in OPTIONS},
+    refused={
+        **dict.fromkeys((*OPTIONS, "params"), "has its default under params, at the top of the file"),
+        **dict.fromkeys(("requirements", "stage_requirements"), "has its default under each stage's requirements"),
+        **dict.fromkeys(
+            ("board_type", "num_players", "name", "from", "games_from", "model", "seed"),
+            "belongs to one run; give it to 'ringraft loop start'",
+        ),
+    },
+)
 _GAME: Final = Object(
     {
         "name": Field(
@@ -114,6 +127,7 @@ _GAME: Final = Object(
             fix="list different names of letters, digits, _, . and -; 64 hex digits would mean a model's SHA-256",
         ),
         "gate": Field(Boolean()),
+        "loop": Field(_LOOP, fix="write fields of 'ringraft loop start' on indented lines, as in 'num_games: 400'"),
         **{
             stage: Field(
                 Object({**_STAGE_FIELDS, **_OWN_FIELDS.get(stage, {})}),
@@ -181,6 +195,8 @@ class Manifest:
     setup_secrets: tuple[str, ...] = ()
     has_new_fields: bool = False
     """Whether it has a field or placeholder that workers of release 0.2 refuse."""
+    loop: Mapping[str, Any] | None = None
+    """Defaults for the fields of its loops. None without that section."""
 
     @property
     def has_state(self) -> bool:
@@ -228,6 +244,7 @@ def parse(data: bytes) -> Manifest:
         setup_files=tuple(fields.get("setup_files", ())),
         setup_secrets=tuple(fields.get("setup_secrets", ())),
         has_new_fields=_has_new_fields(fields),
+        loop=fields.get("loop", {}) if "loop" in root else None,
     )
 
 
@@ -313,6 +330,9 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield name, "has no effect without a setup; add a line such as 'setup: [uv, sync]'"
     if not PLACEHOLDERS.keys() & game.keys():
         yield "stages", f"no stage is defined; add one of {', '.join(PLACEHOLDERS)} with a command under it"
+    lead_games, games = _map_at(game, "loop").get("lead_games"), _map_at(game, "loop").get("num_games")
+    if isinstance(lead_games, int) and isinstance(games, int) and 0 < lead_games < games:
+        yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     patterns = _map_at(game, "selfplay").get("data")
     for pattern in patterns if isinstance(patterns, list) else ():
         if isinstance(pattern, str) and (fault := _pattern_fault(pattern)):

@@ -27,6 +27,7 @@ from ringraft.consensus.storage.failpoints import Failpoint, FailpointDisk
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 from ringraft.consensus.voters import LocalNode, ProgramTooOld
+from ringraft.duties import strength
 from ringraft.duties.autoscaler import DEADLINE_S as SCALING_S
 from ringraft.duties.autoscaler import Autoscaler
 from ringraft.duties.controller import Controller
@@ -354,6 +355,8 @@ class Voter:
         controller = Controller(self.duty_context)
         self.replica.listen(controller.applied)
         self._loops.continuous("controller", controller.run)
+        watch = strength.StrengthWatch(self.duty_context, self.archive, self.results)
+        self._loops.every("strength", strength.EVERY_S, watch.run, deadline_s=strength.DEADLINE_S)
         self._loops.every("upkeep_of_work", UPKEEP_S, UpkeepOfWork(self.duty_context).run)
         self._loops.every("outliers", OUTLIERS_S, Outliers(self.duty_context, self.results).run)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)

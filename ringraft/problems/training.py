@@ -4,24 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import islice, takewhile
-from typing import Any, Final
+from typing import Final
 
-from ringraft.base.outcomes import verdict_text
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
-from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, FAILED, PAUSED, GenerationRecord, Health, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
-from ringraft.state.training.generations import ancestry_of, generation, is_abandoned, number_of, numbers
 from ringraft.state.training.health import GamesUse, health_of
-from ringraft.training.history.lines import Verdicts
-from ringraft.training.ratings.verdict import RECENT_MIN, State
 
-RATINGS_EVERY_S: Final = 10.0
 ENDED_SHOWN_MS: Final = 86_400_000
 """The problems of a loop that finished or failed stay this long, so that its owner sees them the next morning."""
 WASTING_TRAININGS_MIN: Final = 3
@@ -32,18 +25,6 @@ EXCLUDED_MIN: Final = 20
 REPEATS_MIN: Final = 3
 REPEATED_SHARE_MIN: Final = 1 / 3
 """A small game repeats by chance now and then."""
-REJECTIONS_MIN: Final = RECENT_MIN
-COLLAPSED_MIN: Final = 5
-COLLAPSED_SCORE_MAX: Final = 0.1
-"""About 380 Elo below the best model. The models of a plateau score near 0.5."""
-NEW_CODE_GENERATIONS: Final = 10
-"""Bad code may pass gates for this long, because its first windows still hold mostly good games."""
-WARM_UP_GENERATIONS: Final = 3
-"""Trainings may run ahead of self-play, so this many models can be trained on nothing but games without a network.
-
-Any of them may be weaker than the first in a run that goes on to learn.
-"""
-STALLED: Final = {State.PLATEAU: "has stopped improving", State.LOSING: "is getting weaker"}
 CAMPAIGN_FLAGS: Final = {"num_games": "--min-games", "window_games": "--window-games"}
 UNREAD: Final = {
     "model": "self-play never opened its model",
@@ -118,7 +99,6 @@ def of_training(tables: Tables) -> Iterator[Problem]:
     """The problems that the state shows."""
     checks = (
         _input_ignored, _diverged, _bad_file, _games_excluded, _games_repeat, _games_wasted, _games_worn_out,
-        _gate_rejects,
     )  # fmt: skip
     return filter(None, (check(one) for one in trainings(tables) for check in checks))
 
@@ -220,104 +200,3 @@ def _games_worn_out(training: Training) -> Problem | None:
         fix += 'its window, report that part in its result, as in {"passes": 0.1}'
     cause = f"each game is trained on about {times:,.0f} times, so the model may learn them by heart"
     return training.problem("games_worn_out", WARNING, "wears its games out", cause, fix)
-
-
-def _gate_rejects(training: Training) -> Problem | None:
-    if training.loop is None:
-        return None
-    # The gates that a rollback cancelled or overruled say nothing about the run that goes on.
-    since = max((one.newest for one in ancestry_of(training.tables, training.key).rollbacks), default=-1)
-    history = unpacked_map(training.loop.report).get("history", ())
-    judged = (one for one in reversed(history) if one.get("number", 0) > since and one.get("promoted") is not None)
-    rejected = list(takewhile(lambda one: not one["promoted"], judged))
-    scored = (one for one in rejected if one.get("score") is not None)
-    collapsed = list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
-    if len(collapsed) >= COLLAPSED_MIN:
-        return _collapse(training, collapsed, may_be_older=collapsed[-1] is history[0])
-    return _rejections(training, len(rejected)) if training.is_running else None
-
-
-def _collapse(training: Training, entries: list[dict[str, Any]], *, may_be_older: bool) -> Problem:
-    """``entries`` are from the loop's history, newest first. That holds only the newest generations."""
-    tables, key, number = training.tables, training.key, entries[-1].get("number", 0)
-    best = number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
-    bad = one.game_version if (one := generation(tables, key, number)) else 0
-    cause = f"every model since generation {number}{' or earlier' if may_be_older and number > best + 1 else ''} "
-    cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
-    steps = [f"ringraft loop pause {training.loop.loop_id}"] if training.loop and training.is_running else []
-    if bad and (last_good := _best_before_code(tables, key, best, bad)) is not None:
-        best, good = last_good.number, last_good.game_version
-        line = _line(tables, key, number)
-        first = min((one.number for one in takewhile(lambda one: one.game_version == bad, line)), default=number)
-        cause += f"; version {bad} of the code has trained from generation {first} on, "
-        cause += f"and version {good} trained the best model before that"
-        if training.version != good:
-            steps.append(f"ringraft game restore {game_name(key.partition(SEPARATOR)[0])} {good}")
-        steps.append(f"ringraft dataset exclude {training.game} --version {bad} (unless its self-play is right)")
-        fix = "run "
-    else:
-        cause += f"; version {bad} of the code trained generation {number}" if bad else ""
-        fix = "look at the losses, and undo what changed then, such as a parameter; run "
-    steps.append(f"ringraft model rollback {key} --to {best or 'GENERATION'}")
-    if training.loop and training.loop.state in (ACTIVE, PAUSED, FAILED):
-        steps.append(f"ringraft loop resume {training.loop.loop_id}")
-    fix += ", then ".join(steps)
-    return training.problem("models_collapsed", ERROR, "has collapsed", cause, fix)
-
-
-def _line(tables: Tables, key: str, last: int) -> Iterator[GenerationRecord]:
-    """The generations up to ``last`` that are not abandoned, newest first."""
-    earlier = (one for one in reversed(numbers(tables, key)) if one <= last and not is_abandoned(tables, key, one))
-    return (tables.generations[key, one] for one in earlier)
-
-
-def _best_before_code(tables: Tables, key: str, best: int, version: int) -> GenerationRecord | None:
-    """The last best model that other code trained; None if this version had long worked before it trained ``best``."""
-    recent = islice(_line(tables, key, best), NEW_CODE_GENERATIONS + 1)
-    if (last := next((one for one in recent if one.game_version != version), None)) is None:
-        return None
-    were_best = {tables.configs[key].model, *tables.configs[key].former}
-    found = next((one for one in _line(tables, key, last.number) if one.model in were_best), None)
-    return found if found is not None and found.game_version not in (0, version) else None
-
-
-def _rejections(training: Training, count: int) -> Problem | None:
-    if count < REJECTIONS_MIN:
-        return None
-    cause = f"the gate has rejected the last {count} models"
-    return training.problem("gate_rejects", WARNING, STALLED[State.PLATEAU], cause, _way_on(training))
-
-
-def _way_on(training: Training) -> str:
-    stop = f"ringraft loop pause {training.loop.loop_id}" if training.loop else "ringraft campaign pause ID"
-    if not training.is_running:
-        return f"look at ringraft elo progress --config {training.key}, and go back with ringraft model rollback"
-    return (
-        f"look at ringraft elo progress --config {training.key} and the losses; lower the learning rate, search more "
-        f"or enlarge the network, go back with ringraft model rollback, or stop paying with {stop}"
-    )
-
-
-async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
-    """The running trainings whose verdict is "No" or "Not lately", and the paused loops with "No".
-
-    A pause answers a plateau, but is only the first step of a repair. Raises ArchiveBusy, TimeoutError.
-    """
-    found: list[Problem | None] = []
-    for training in trainings(tables):
-        is_paused = training.loop is not None and training.loop.state == PAUSED
-        if not (training.is_running or is_paused) or training.key not in tables.lineages:
-            continue
-        verdict = await verdicts.of(tables, training.key)
-        state = State(verdict["state"])
-        is_losing = state is State.LOSING and (verdict["generation"] or 0) > WARM_UP_GENERATIONS
-        if is_losing or (state is State.PLATEAU and not is_paused and _gate_rejects(training) is None):
-            severity = ERROR if state is State.LOSING else WARNING
-            cause = f'the answer to "Getting stronger?" is {verdict_text(verdict).removesuffix(".")}'
-            keys = (State.PLATEAU.value, *([state.value] if state is State.LOSING else []))
-            found.append(
-                training.problem("not_improving", severity, STALLED[state], cause, _way_on(training), None, *keys)
-            )
-        elif training.loop is None:
-            found.append(_rejections(training, verdict["newer_models"]))
-    return list(filter(None, found))

@@ -515,6 +515,15 @@ class Loop(Plan, LoopReport, LoopUsage):
     created_at: NotRequired[Time]
 
 
+class LoopRecovered(TypedDict):
+    status: Literal["recovered"]
+    id: str
+    generation: int
+    restored: str
+    """The settings and the code that were changed, in words. Empty if none were."""
+    warnings: list[str]
+
+
 class LoopChanged(TypedDict):
     status: Literal["paused", "resumed", "cancelled", "set"]
     id: str

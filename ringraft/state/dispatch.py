@@ -55,6 +55,7 @@ from ringraft.state.training.decide import (
     loop,
     outlier,
     promotion,
+    protection,
     rollback,
     volume,
 )
@@ -65,7 +66,7 @@ _MODULES = (
     *(add, cancel, checkpoint, claim, control, copies, finish, lock, node_limit, quarantine, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
-    *(controller, pool, schedule, notice, traffic, volume),
+    *(controller, protection, pool, schedule, notice, traffic, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -122,6 +122,8 @@ class StateMachine:
                 return Rejected("queue_full", message)
             decision.keys = {(key.principal, key.key): idempotency.key_record(decision, key)}
         self._install(decision, at)
+        for part in decision.then:
+            self._decide_and_install(DECIDERS[type(part)], part, at)
         return decision.outcome
 
     def _guarded(self, decider: Callable[..., Any], *args: Any) -> Any:

@@ -18,6 +18,18 @@ GOOD = {
     ),
 }
 FORGETFUL = GOOD | {"selfplay": ('echo always the same >"$3/games"', *GOOD["selfplay"][1:])}
+COUNTING = GOOD | {
+    "train": (
+        'cat "$1"/* >/dev/null; read n _ <"$2/n"; echo "$((${n:-0} + $3)) $4" | tee "$2/n" >"$5/model"',
+        *("{files_dir}", "{state}", "{params.step}", "{seed}", "{out}"),
+    ),
+    "match": (
+        'read a _ <"$1"; read b _ <"$2"; won=$((${a:-0} > ${b:-0} ? $3 : 0))\n'
+        'echo "{\\"wins\\": $won, \\"draws\\": 0, \\"losses\\": $(($3 - won))}"',
+        *GOOD["match"][1:],
+    ),
+}
+"""Each training adds ``step`` to a number, and the higher number wins."""
 
 
 @pytest.fixture
@@ -32,10 +44,10 @@ def cluster(tmp_path):
         found.close()
 
 
-def add_game(cluster, stages):
+def add_game(cluster, stages, **fields):
     directory = cluster.directory / "glue"
     directory.mkdir(exist_ok=True)
-    manifest = {"name": "glue", "params": {"loss": "0.5"}}
+    manifest = {"name": "glue", "params": {"loss": "0.5"}, **fields}
     for stage, (script, *arguments) in stages.items():
         (directory / f"{stage}.sh").write_text(f"sleep 0.1; {script}")
         manifest[stage] = {"command": ["sh", f"{stage}.sh", *arguments]}
@@ -68,3 +80,21 @@ def test_faults_of_a_game_are_shown_and_told_and_go_when_it_is_corrected(cluster
         cluster.cli("loop", "set", loop, 'params={"loss": "NaN"}')
         eventually(lambda: "training_diverged" in kinds(cluster))
         eventually(lambda: hook.about("diverged"))
+
+
+def test_a_loop_undoes_a_typing_error_by_itself_and_says_so_once(cluster):
+    with webhook() as hook:
+        cluster.cli("notify", "add", f"json://{hook.address}/")
+        defaults = {"endless": True, "num_games": 60, "games_per_item": 60, "lead_games": 60, "on_collapse": "rollback"}
+        add_game(cluster, COUNTING, params={"step": 1}, gate=False, loop=defaults)
+        loop = cluster.cli("loop", "start", "board_type=glue").stdout.strip()
+        cluster.until(loop, lambda report: report["generation"] >= 3)
+        cluster.cli("loop", "set", loop, 'params={"step": -100}')
+        eventually(lambda: hook.about("params.step from -100 to 1"))
+        [abandoned] = cluster.get("n1", f"/loop/status?id={loop}").ok()["abandoned"]
+        report = cluster.until(loop, lambda report: report["generation"] > abandoned["last"])
+        assert (report["state"], report["params"]) == ("running", {})
+        assert len(hook.about("went back")) == 1 and not hook.about("collapsed")
+        assert "went back to generation" in cluster.cli("status").stdout
+        recovered = cluster.cli("loop", "recover", loop, "--to", str(abandoned["first"] - 1), "--json")
+        assert json.loads(recovered.stdout)["generation"] == abandoned["first"] - 1

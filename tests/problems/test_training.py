@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ringraft.problems import strength
 from ringraft.problems import training as rules
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
@@ -79,7 +80,8 @@ class Run(Queue):
 
     @property
     def problems(self):
-        return {one.kind: one for one in rules.of_training(self.machine.tables)}
+        tables = self.machine.tables
+        return {one.kind: one for one in (*rules.of_training(tables), *strength.of_strength(tables))}
 
 
 def test_a_healthy_run_has_no_problem():
@@ -254,10 +256,10 @@ def test_with_a_lead_of_one_window_no_game_is_wasted_and_the_loop_never_stalls(s
 def test_many_rejected_models_in_a_row_are_a_problem_while_the_loop_runs():
     run = Run()
     run.generations(1)
-    run.generations(rules.REJECTIONS_MIN - 1, promoted=False)
+    run.generations(strength.REJECTIONS_MIN - 1, promoted=False)
     assert run.problems == {}
     run.generations(1, promoted=False)
-    assert f"last {rules.REJECTIONS_MIN} models" in run.problems["gate_rejects"].cause
+    assert f"last {strength.REJECTIONS_MIN} models" in run.problems["gate_rejects"].cause
     run.done(ops.ControlLoop(LOOP, "pause"))
     assert run.problems == {}
     run.done(ops.ControlLoop(LOOP, "resume"))

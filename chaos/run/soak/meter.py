@@ -32,10 +32,13 @@ from ringraft.rescue.backup import KIND_BLOCK
 from ringraft.rescue.restore import machine_of
 from ringraft.state.encoding.codec import pack_record
 from ringraft.state.machine import StateMachine
+from ringraft.state.tables import Tables
+from ringraft.state.training import datasets
 from ringraft.state.training.pages import PAGE_BYTES, items_of
 from ringraft.state.training.volumes import totals_of
 from ringraft.telemetry.history import HISTORY_FILE
 from ringraft.telemetry.process_log import FILES_KEPT
+from ringraft.training.controller.kept_states import with_kept_window
 
 CACHE_BYTES: Final = 30_000
 """A worker's ``cache_gb``."""
@@ -46,7 +49,7 @@ LISTS: Final = frozenset({"GamesPageRecord"})
 COUNTED_APART: Final = LISTS | {"Index", "_Shard", "Games", "RaftLog", "Entry", "Command", "Release", "Distributions"}
 """The classes of the lists of games, the bucket's index, the Raft log, and the release, which is packed once."""
 GAMES_LEFT_MAX: Final = 4 * WINDOW_ITEMS * game.GAMES_PER_ITEM
-"""The games that may stay in the bucket: the window, and what it reaches past."""
+"""The games that may stay in the bucket: the window, and what it reaches past. Those kept for rollbacks come on top."""
 SEGMENTS_MAX: Final = 8
 CENSUS_AGAIN_S: Final = 30.0
 """A voter is asked again after this time, because the copy of its process that counts may die."""
@@ -181,7 +184,7 @@ class Meter:
 
         async def in_bucket() -> str:
             sizes, stored = game.Journal.read(rig.journal).games, (await self._bucket()).files.keys() & games
-            count = sum(sizes[name] for name in stored)
+            count = sum(sizes[name] for name in stored - _kept_for_rollbacks((await state_of(rig)).tables))
             return f"{count} games stay in the bucket" if count > GAMES_LEFT_MAX else ""
 
         for lacking in (in_state, in_archives, in_bucket):
@@ -304,3 +307,15 @@ class Meter:
 
 def _resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def _kept_for_rollbacks(tables: Tables) -> set[str]:
+    """Return the files in the window of each protected generation, and in as many items after it."""
+    files: set[str] = set()
+    for number in with_kept_window(tables, game.VARIANT):
+        span = tables.generations[game.VARIANT, number].span
+        assert span is not None
+        first, end = span[1][0], span[2][0]
+        for _, played in datasets.listed(tables, tables.datasets[game.VARIANT], first, 2 * end - first):
+            files.update(sha256.hex() for sha256, _ in played.files)
+    return files

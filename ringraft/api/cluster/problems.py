@@ -25,7 +25,8 @@ from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
-from ringraft.problems.training import of_ratings, of_training
+from ringraft.problems.strength import of_ratings, of_strength
+from ringraft.problems.training import of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
 from ringraft.training.history.lines import Verdicts
@@ -88,6 +89,7 @@ def include_sources(service: Service) -> None:
         files=lambda tables: of_files(service, tables),
         pools=lambda tables: of_pools(tables, pools.problems_and_waits(), node.settings.notify),
         training=of_training,
+        strength=of_strength,
         lineages=of_lineages,
         outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
         work=lambda tables: of_work(service, tables),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
@@ -27,6 +28,10 @@ def description(manifest: Manifest) -> bytes:
         value["match_params"] = [name for name in manifest.params if f"params.{name}" in match.placeholders]
     if manifest.has_state and "model" in manifest.stages["train"].placeholders:
         value["state_with_model"] = True
+    if (play := manifest.stages.get("selfplay")) is not None and not play.warm:
+        value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
+    if manifest.loop:
+        value["loop"] = manifest.loop
     packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
     return packed
 
@@ -37,9 +42,10 @@ def registered(record: GameRecord) -> Description:
     value = msgpack.unpackb(record.description)
     players, stages, weights = (tuple(value[name] or ()) for name in ("players", "stages", "weights"))
     gate, used = value.get("gate", True), tuple(value["match_params"]) if "match_params" in value else None
-    return catalog.registered(
+    game = catalog.registered(
         record.name, record.agents, players, stages, value["params"], weights, gate=gate, match_params=used
     )
+    return replace(game, loop_defaults=value.get("loop", {}))
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Description | None:

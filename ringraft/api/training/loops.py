@@ -12,30 +12,32 @@ from typing import Any, cast
 
 import msgpack
 
-from ringraft.api.server import lineage_warnings
+from ringraft.api.server import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import branches, plans
+from ringraft.api.training import branches, plans, safeguards
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
+from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Integer, Object
 from ringraft.games.arguments import GAMES_MAX
+from ringraft.games.loop_fields import WINDOWS, with_defaults
 from ringraft.responses.parts import Json
-from ringraft.responses.training import Loop, LoopChanged, Plan, PlanRow, PlanStarted
+from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.model import LOOP_PREFIX, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, DONE, CampaignOrder, EndlessOrder, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
-from ringraft.state.training.games import game_of
 from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
+from ringraft.training.controller.orders import order_of
+from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.loops import always_listed, best_of, first_fields, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
 from ringraft.training.planners import endless, loop
@@ -58,7 +60,7 @@ CHANGE = Object(
     refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(CHANGEABLE))
-WINDOWS = ("window", "window_games")
+RECOVER = Object({**NAMED, "to": Field(Integer(1), "The generation to go on from. Default: the strongest.")})
 
 
 class Loops(plans.Plans):
@@ -77,6 +79,13 @@ class Loops(plans.Plans):
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
         return started
+
+    async def _request(self, call: Call) -> Body:
+        tables = call.node.replica.machine.tables
+        body = variants.with_game(tables, dict(call.body), STAGES)
+        defaults = game_catalog.of_config(tables, body).loop_defaults
+        safeguards.admit(call, defaults)
+        return with_defaults(defaults, body)
 
     def _needs_leader(self, body: Body) -> bool:
         return True
@@ -98,7 +107,7 @@ class Loops(plans.Plans):
         config, op = dict(sorted(config.items())), None
         if config.get("endless"):
             config["promoted"] = best
-            op = StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
+            op = StartLoop(name, msgpack.packb(config), order_of(tables, name, config), trained, call.principal.name)
         first = op or await self._first_step(call, name, config)
         if name not in tables.loops:  # Otherwise the request is a repeat.
             await (branches.commit_fork(call, fork) if fork else branches.set_source(call, key, name, config))
@@ -119,7 +128,7 @@ class Loops(plans.Plans):
         if config.get("games_from"):
             idle += [f"{one} has no effect with games_from" for one in endless.OF_SELFPLAY if one in call.body]
         branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
-        return super()._warnings(call, config) + idle + branched
+        return super()._warnings(call, config) + idle + branched + safeguards.warnings(call, config)
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         return tuple(one for one in STAGES if one != GAMES or not config.get("games_from"))
@@ -130,11 +139,21 @@ class Loops(plans.Plans):
         action = call.route.path.rpartition("/")[2]
         verb = Verb(f"loop_{action}", Role.SUBMITTER, True, False, Checker(Object(NAMED)))
         name = call.body["id"].lower()
-        if name not in call.node.replica.machine.tables.loops:
+        if name not in call.node.replica.machine.tables.loops or action == "resume":
             await at_leader(call)
             name = _id_of(call.node.replica.machine.tables, name)
+        if action == "resume":
+            safeguards.check_budget(call.node.replica.machine.tables, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
         return cast(LoopChanged, await commit(call, command, verb))
+
+    async def recover(self, call: Call) -> LoopRecovered:
+        """Take a loop back to a generation, with the settings and the code that trained it."""
+        await at_leader(call)
+        op, warnings = safeguards.recovery_of(call, _id_of(call.node.replica.machine.tables, call.body["id"]))
+        verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(RECOVER))
+        recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
+        return {**recovered, "warnings": warnings}
 
     async def change(self, call: Call) -> LoopChanged:
         """Change a loop's settings. They are checked together with the others, against the game's newest version."""
@@ -150,11 +169,13 @@ class Loops(plans.Plans):
             raise Problem("not_found", f"there is no loop {name} that can be changed")
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
         config = loop.changed(unpacked_map(record.settings), changes)
-        order = None if record.order is None else _order(call, name, config)
+        safeguards.admit(call, game_catalog.of_config(tables, config).loop_defaults)
+        order = None if record.order is None else order_of(tables, name, config)
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             await branches.set_source(call, record.key, name, config)
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
-        op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name)
+        lifts_budget = "budget" in call.body and why_over_budget(tables, record, config.get("budget")) is None
+        op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
         changed: LoopChanged = await commit(call, call.command(verb, op), verb)
         return {**changed, "warnings": self._warnings(call, config)}
 
@@ -247,33 +268,6 @@ def _game_names(record: LoopRecord) -> tuple[str, str]:
     return str(settings_of(record).get("board_type", record.class_key)).lower(), record.class_key.lower()
 
 
-def _order(call: Call, name: str, config: Body) -> EndlessOrder:
-    """Build the campaigns of an endless loop. Raises Problem."""
-    parts, faults = endless.Endless.of(config), list[Fault]()
-
-    def campaign(item: Mapping[str, Any]) -> CampaignOrder:
-        new = call.service.submission.new_item(dict(item), call.principal, "", faults)
-        own = {"requirements": new.requirements, "experiment": new.experiment, "loop": name, "takes_best": True}
-        return CampaignOrder(new.work_type, new.config, new.class_key, **own)  # type: ignore[arg-type]
-
-    play, window = replace(campaign(parts.play), item_units=parts.loop.games_per_item), parts.loop.window
-    train = replace(
-        campaign(parts.train),
-        priority=parts.train["priority"],
-        games=parts.loop.games,
-        window=1,
-        window_games=window.get("window_games", 0),
-        window_files=window.get("window", 0),
-    )
-    if faults:
-        raise problem_from_faults(faults)
-    # A trainer with a state goes on from it whatever the gate decides, so it need not wait for the decision.
-    game = game_of(call.node.replica.machine.tables, train.work_type, train.class_key)
-    gates_max = 2 if game is not None and game.has_state else 1
-    gate, opening = msgpack.packb(parts.gate), msgpack.packb(parts.opening)
-    return EndlessOrder(play, train, gate, opening, gates_max, config.get("lead_games", 0))
-
-
 def routes() -> list[Route]:
     served, name = Loops(), "loop-0123456789ab"
     problems = ("not_found", "already_final", "conflict", "idempotency_mismatch", "queue_full", "upgrading")
@@ -294,4 +288,8 @@ def routes() -> list[Route]:
         route("set", "Change a loop's settings",
               "They apply to the items that are created from now on. `params` are merged into the loop's.",
               window_games=1_000_000),
+        Route("POST", "/loop/recover", served.recover, (Role.DEVELOPER,), "Take a loop back to its strongest model",
+              "training", problems=problems, writes=True, body=RECOVER, body_example={"id": name},
+              answers=[Answer(200, "The loop goes on from `generation`.", LoopRecovered)],
+              doc="A rollback that also restores the generation's settings and code, and resumes the loop."),
     ]  # fmt: skip

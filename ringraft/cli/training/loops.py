@@ -255,3 +255,21 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
     answer = await Loops(target.client).change(plan_id, settings)
     warn(answer["warnings"])
     render(answer, f"changed {', '.join(settings)} of {answer['id']}")
+
+
+@loop.command(
+    "recover",
+    help=with_examples(
+        "Take a loop back to its strongest model.\n\nThis is a rollback that also restores the settings and the code "
+        "which trained that model, and resumes the loop. With on_collapse=rollback, a loop does it by itself.",
+        f"loop recover {EXAMPLE_ID} --to 40",
+    ),
+)
+@ID_ARGUMENT
+@click.option("--to", type=click.IntRange(min=1), metavar="GENERATION", help="Go back to this generation instead.")
+@cluster_command
+async def recover(target: Target, plan_id: str, to: int | None) -> None:
+    answer = await Loops(target.client).recover(plan_id, to=to)
+    warn(answer["warnings"])
+    restored = f", and changed {answer['restored']}" if answer["restored"] else ""
+    render(answer, f"{answer['id']} goes on from generation {answer['generation']}{restored}")

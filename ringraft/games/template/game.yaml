@@ -8,6 +8,12 @@ params:
   explore: 0.3
   sweeps: 6
 
+# Defaults for the fields of "ringraft loop start".
+loop:
+  on_collapse: rollback   # after a fall of 300 Elo, go back to the strongest model with its settings and code
+  # on_plateau: pause     # stop when the models no longer improve
+  # budget: 50            # stop at this many dollars
+
 # Plays games and writes them to files in {out}. {model} is empty until there is a model.
 selfplay:
   command: [python3, nim.py, selfplay, --model, "{model}", --games, "{num_games}", --seed, "{seed}",

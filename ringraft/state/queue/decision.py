@@ -80,6 +80,8 @@ class Decision(Struct, gc=False):
     limits: Limits | None = None
     key_lifetime: KeyRecord | None = None
     """The lifetime of the command's idempotency record. ``machine`` fills in the key and the answer."""
+    then: Sequence[Op] = ()
+    """Commands that ``machine`` applies next, each to the result of the last. The decider has tried them."""
 
 
 Decider = TypeVar("Decider", bound=Callable[[Any, Any, EntryContext], Decision | Rejected])

@@ -5,7 +5,18 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, Sums, WindowSize, command
-from ringraft.state.training.records import BackOff, CampaignOrder, EndlessOrder, Failures, Selection, StageDefaults
+from ringraft.state.training.records import (
+    BackOff,
+    CampaignOrder,
+    Check,
+    EndlessOrder,
+    Failures,
+    Recovery,
+    Selection,
+    StageDefaults,
+    StopCause,
+    Strength,
+)
 
 
 @command("pin_file", since=5, is_keyed=True)
@@ -117,6 +128,11 @@ class ChangeLoop(Op):
     """The changes before this one, so that none is lost."""
     order: EndlessOrder | None = None
     by: Annotated[str, Since(9, is_hint=True)] = ""
+    lifts_budget: Annotated[bool, Since(9)] = False
+    """Whether it resumes a loop that its budget has paused."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
 
 
 @command("take_step", since=9)
@@ -380,6 +396,7 @@ class AddGame(Op):
     graces: tuple[tuple[str, int], ...] = ()
     has_state: Annotated[bool, Since(7)] = False
     has_new_fields: Annotated[bool, Since(7, is_hint=True)] = False
+    has_loop_section: Annotated[bool, Since(9)] = False
 
 
 @command("remove_game", since=6, is_keyed=True)
@@ -397,6 +414,59 @@ class RestoreGame(Op):
     name: str
     version: int
     by: str = ""
+
+
+@command("note_strength", since=9)
+class NoteStrength(Op):
+    """Record what the ratings say of a run. Result: ``{}``."""
+
+    key: str
+    choices: int
+    """``AncestryRecord.choices`` before the ratings were read."""
+    strength: Strength
+
+
+@command("note_check", since=9)
+class NoteCheck(Op):
+    """Replace a run's check, if that is still ``basis``. A new one comes with its first step. Result: ``{}``."""
+
+    key: str
+    basis: Check | None
+    check: Check
+    step: NewItem | None = None
+
+
+@command("stop_loop", since=9)
+class StopLoop(Op):
+    """Pause a loop, as its settings ask. Result: ``{}``."""
+
+    loop_id: str
+    revision: int
+    cause: StopCause
+    why: str
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
+@command("recover_loop", since=9, is_keyed=True)
+class RecoverLoop(Op):
+    """Apply these commands in one entry. Result: ``{status: recovered, id, generation, restored}``."""
+
+    loop_id: str
+    revision: int
+    rollback: RollBack
+    code: RestoreGame | None = None
+    settings: ChangeLoop | None = None
+    exclusion: ExcludeGames | None = None
+    """It covers only the games so far, and all unfinished self-play is cancelled."""
+    resume: ControlLoop | None = None
+    restored: str = ""
+    recovery: Recovery | None = None
+    """None if a user asks, after which the loop may go back by itself again."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
 
 
 @command("fork", since=8)

@@ -25,6 +25,8 @@ GAMES_SINCE = 6
 """The command version that introduced registered games."""
 STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cmaes"})
 """The work types that a game's bundle runs."""
+RELEASES_WITHOUT_LOOP_SECTION = ("0.1.", "0.2.", "0.3.", "0.4.")
+"""Their workers refuse a game.yaml that has ``loop``."""
 OPEN_SPIEL = "open_spiel/"
 TRAINING = "training"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
@@ -98,13 +100,17 @@ def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str 
 def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     """Whether a node (lower-case id) runs a release that lacks something that the item's game uses."""
     node = tables.nodes.get(node_id)
-    if node is None or not node.version.startswith(UNNAMED_GAMES_RELEASES):
+    if node is None or not node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION):
         return False
     work_type, name = shape[0], game_name(shape[1])
     own_games = offer_of(node.games).names(work_type)
     if work_type != "plan" and (work_type not in STAGE_TYPES or own_games is None or name in own_games):
         return False  # A declared executor does not read the game.
     game = tables.games.get(name)
+    if game is not None and game.has_loop_section and work_type != "plan":
+        return True
+    if not node.version.startswith(UNNAMED_GAMES_RELEASES):
+        return False
     is_new = game is not None and (game.has_state or game.has_new_fields or game.has_directory_models)
     return is_new or state_needed(shape[2]) is not None
 

@@ -165,6 +165,62 @@ class BackOff:
     """The planned end of the wait. None while the loop is trying again."""
 
 
+@record
+class Strength:
+    """What the ratings say of a run. ``ratings.decline`` explains the terms."""
+
+    generation: int
+    """The newest one that has played."""
+    strongest: tuple[int, ...]
+    """The two strongest among it and its ancestors that the run can go back to."""
+    is_suspect: bool
+    is_level: bool
+    distant: tuple[str, ...]
+    """The opponents whose games would tell little about the next model."""
+    plateau_since: int
+    """The newest generation when its present plateau was first seen; 0 without one."""
+
+
+@record
+class Check:
+    """A match of a generation that may have fallen against its strongest ancestor."""
+
+    loop_id: str
+    generation: int
+    strongest: int
+    step: str
+    """The id of its unfinished step; empty once it has ended."""
+    fall_elo: int = 0
+    """The lower end of the 95 % interval of the fall that it confirmed. 0 if there is none, or no longer."""
+    record: tuple[int, int, int] = (0, 0, 0)
+    """The fallen generation's wins, draws and losses."""
+
+
+@stored("strength", key=lambda one: one.key, since=9)
+class StrengthRecord(Stored):
+    """What the leader has found out about a run's models. ``training.protection`` reads it."""
+
+    key: str
+    strength: Strength
+    check: Check | None = None
+
+
+@record
+class Recovery:
+    """A rollback that a loop has made by itself."""
+
+    fall: Check
+    wall_ms: int
+    restored: str
+    """The settings and code that it changed, in words."""
+
+
+class StopCause(StrEnum):
+    COLLAPSE = "collapse"
+    PLATEAU = "plateau"
+    BUDGET = "budget"
+
+
 @stored("loop", key=lambda one: one.loop_id, since=7)
 class LoopRecord(Stored):
     """A training loop and its status."""
@@ -212,6 +268,9 @@ class LoopRecord(Stored):
     failed_starts: Annotated[Failures | None, Since(9)] = None
     """The items that could not start since the last ``RetryLoop``."""
     back_off: Annotated[BackOff | None, Since(9)] = None
+    stops: Annotated[tuple[tuple[StopCause, int], ...], Since(9)] = ()
+    """(cause, newest generation) of the last time that it paused itself for each cause, the latest last."""
+    recovery: Annotated[Recovery | None, Since(9)] = None
 
     @property
     def is_backing_off(self) -> bool:
@@ -559,6 +618,7 @@ class GameRecord(Stored):
     """Whether a training of any version left a directory as its model, which those workers cannot unpack."""
     restored_wall_ms: Annotated[int | None, Since(8)] = None
     """When an earlier version was last restored. The items that loops and campaigns had then follow the game."""
+    has_loop_section: Annotated[bool, Since(9)] = False
 
 
 @stored("game_history", key=lambda one: one.name, since=8)
@@ -793,6 +853,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]
     run_changes: dict[str, RunChangesRecord]
+    strengths: dict[str, StrengthRecord]
     loop_usage: dict[str, UsageRecord]
     costs: dict[str, CostRecord]
     meters: dict[str, MeterRecord]

@@ -311,9 +311,11 @@ def _worker_reasons(
         yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
     elif TOO_OLD in codes and not codes & TEMPORARY:
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
+        game = tables.games.get(new.game[0]) if new.game else None
+        release = "0.5" if game is not None and game.has_loop_section else "0.3"
         yield (
             "NoMatchingWorker",
-            f"{'its game' if new.game else 'it'} needs release 0.3 or later: upgrade {_listed(older)}",
+            f"{'its game' if new.game else 'it'} needs release {release} or later: upgrade {_listed(older)}",
         )
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"

@@ -7,15 +7,15 @@ from typing import Any, Final
 from ringraft.state import view
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
-from ringraft.state.records import ConfigRecord, Item
+from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, loops, protection
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
 from ringraft.state.training.games import game_name
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.history.leaderboard import workers_view
-from ringraft.training.history.loops import best_of
+from ringraft.training.history.loops import best_of, settings_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.stages.resolve import GAME_REMOVED
@@ -40,6 +40,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     loop = loops.loop_of(tables, step)
     if loop is not None:
         facts["changes"] = unpacked_map(loop.changes)
+        facts["strength"] = _read_strength(tables, loop)
     return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
 
 
@@ -70,6 +71,19 @@ def _read_models(tables: Tables, key: str) -> dict[str, Any]:
         "generations": {model.hex(): numbers[key, model][-1] for model in trained if (key, model) in numbers},
         "choices": generations.ancestry_of(tables, key).choices,
         "peer": None if source == key else best_of(tables, source),
+    }
+
+
+def _read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
+    """An earlier loop's models do not count until this one is known to descend from them."""
+    record = tables.strengths.get(loop.key)
+    strongest = protection.strongest_of(tables, loop.key)
+    if record is None or not strongest or record.strength.generation < settings_of(loop).get("first_generation", 1):
+        return {}
+    current = protection.strength_of(tables, loop.key)
+    return {
+        "strongest": tables.generations[loop.key, strongest[0]].model.hex(),
+        "distant": () if current is None else current.distant,
     }
 
 

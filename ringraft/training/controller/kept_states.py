@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from ringraft.state.commands import DropStates
 from ringraft.state.records import AncestryRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, loops, protection
 from ringraft.state.training.trainers import MIXING_SHOWN_MS
 
 NEWEST_STATES: Final = 3
 EARLY_STATE_LIFE: Final = 16
 """The state of the 1st, 2nd, 4th, 8th… training stays for this many times as many trainings."""
-VERSION_CHANGES_KEPT: Final = 3
-"""The state from just before a change of the game's version is kept for this many of the newest changes."""
+CHANGES_KEPT: Final = 3
+"""The state from just before a change of settings or code is kept for this many of the newest changes."""
 
 
 def drop_states(tables: Tables, key: str, now_wall_ms: int) -> DropStates | None:
@@ -31,16 +32,35 @@ def _rank_states(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> 
     """Return the generations whose states are worth keeping, the most valuable first."""
     newest_first = [number for _, number in reversed(ancestry.kept)]
     wanted = _wanted_by_users(tables, ancestry, now_wall_ms)
-    before_changes = [number for number in newest_first if _is_last_of_version(tables, ancestry.key, number)]
+    before_versions = [number for number in newest_first if _is_last_of_version(tables, ancestry.key, number)]
     spaced = [number for serial, number in reversed(ancestry.kept) if ancestry.states - serial < _life(tables, serial)]
+    strength = protection.strength_of(tables, ancestry.key)
+    # Any of the models whose ratings have not been read may turn out to be the strongest.
+    unrated = [number for _, number in ancestry.kept if strength is not None and number >= strength.generation]
     ranked = [
         *newest_first[:1],
+        *_strongest(tables, ancestry.key),
         *(number for number in newest_first if number in wanted),
+        *islice(protection.before_changes(tables, ancestry.key), CHANGES_KEPT),
+        *protection.strongest_of(tables, ancestry.key),
         *newest_first[:NEWEST_STATES],
-        *before_changes[:VERSION_CHANGES_KEPT],
+        *before_versions[:CHANGES_KEPT],
         *spaced,
+        *unrated,
     ]
-    return list(dict.fromkeys(ranked))
+    return [number for number in dict.fromkeys(ranked) if number in newest_first]
+
+
+def with_kept_window(tables: Tables, key: str) -> list[int]:
+    """Return the generations whose games stay too: the strongest, and those before the last changes."""
+    return sorted({*_strongest(tables, key), *islice(protection.before_changes(tables, key), CHANGES_KEPT)})
+
+
+def _strongest(tables: Tables, key: str) -> list[int]:
+    """A fall leads back to the model that it was measured against, even if the ratings have moved since."""
+    check = protection.check_of(tables, key)
+    measured = [check.strongest] if check is not None and (check.step or check.fall_elo) else []
+    return [*measured, *protection.strongest_of(tables, key)[:1]]
 
 
 def _wanted_by_users(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> set[int]:

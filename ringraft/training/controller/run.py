@@ -6,7 +6,7 @@ from ringraft.state.commands import Op
 from ringraft.state.records import ACTIVE
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.training.controller import failures, kept_states, steps
+from ringraft.training.controller import checks, failures, kept_states, safeguards, steps
 
 
 def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
@@ -14,11 +14,13 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
     if tables.version < loops.CONTROLLER_SINCE:
         return []
     commands: list[Op] = []
+    if (check := checks.advance(tables, key)) is not None:
+        commands.append(check)
     troubled_loops = set()
     for loop in tables.loops.values():
         if loop.key != key or loop.state != ACTIVE:
             continue
-        reaction = failures.react(tables, loop, now_wall_ms)
+        reaction = safeguards.react(tables, loop, now_wall_ms) or failures.react(tables, loop, now_wall_ms)
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)

@@ -11,17 +11,18 @@ from typing import Any
 from ringraft.archive.store import Archive
 from ringraft.responses.ratings import Verdict
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ConfigRecord
+from ringraft.state.records import Check, ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.protection import fall_of
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.answers import view
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.verdict import verdict
+from ringraft.training.ratings.verdict import State, verdict
 
 MODELS_MAX = 1000
 GATES_MAX, GATE_STEPS_MAX = 4, 100
@@ -52,6 +53,7 @@ class Line:
     """The models that a rollback has left behind, unless one was made the best again."""
     in_gate: frozenset[str] = frozenset()
     """The models that are being judged."""
+    fall: Check | None = None
 
 
 async def read_lines(
@@ -83,6 +85,7 @@ async def read_lines(
         for key, models, numbers in zip(keys, trained, recorded, strict=True):
             line = _line(key, configs.get(key), models, others, ratings, rated, now_ms)
             line = _with_recorded(line, tables, key, numbers, limit)
+            line = replace(line, fall=fall_of(tables, key))
             lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
@@ -97,7 +100,14 @@ def verdict_of(line: Line) -> Verdict:
     best = agents.get(line.best or "")
     after = line.generations.get(line.best or "", 0)
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
-    return view(verdict(line.ratings, list(numbers), best), numbers, best, in_gate)
+    found = verdict(line.ratings, list(numbers), best)
+    if (fall := line.fall) is None:
+        return view(found, numbers, best, in_gate)
+    shown = view(replace(found, state=State.LOSING, peak=None), numbers, best, in_gate)
+    shown["detail"] += (
+        f" Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.strongest}."
+    )
+    return shown
 
 
 class Verdicts:
@@ -105,12 +115,13 @@ class Verdicts:
 
     def __init__(self, archive: Archive, results: Results) -> None:
         self._archive, self._results = archive, results
-        self._known: dict[tuple[str, bytes], tuple[Verdict, int]] = {}
-        """By key and best model: a verdict, and the log time until which it stands."""
+        self._known: dict[tuple[str, bytes, Check | None], tuple[Verdict, int]] = {}
+        """By key, best model and fall: a verdict, and the log time until which it stands."""
 
     async def of(self, tables: Tables, key: str) -> Verdict:
         """Raises ArchiveBusy, TimeoutError."""
-        name, now_ms = (key, tables.configs[key].model if key in tables.configs else b""), tables.log_ms
+        best = tables.configs[key].model if key in tables.configs else b""
+        name, now_ms = (key, best, fall_of(tables, key)), tables.log_ms
         self._known = {other: one for other, one in self._known.items() if now_ms < one[1]}
         if name in self._known:
             return self._known[name][0]

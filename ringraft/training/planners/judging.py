@@ -38,6 +38,8 @@ GATE_ITEM_ROUNDS_MIN: Final = 2
 """A gate's item plays each seat this often at least, so that it can notice repeated games."""
 NEAR: Final = 8
 """Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""
+DISTANT_SHARE: Final = 0.05
+"""The share of its turns that a far weaker or stronger opponent keeps, so that a wrong rating can still show."""
 GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
 
@@ -147,13 +149,17 @@ class Judge:
     rating_share: float
     peer: str | None
     """With ``games_from``: the best model of the other training. Games against it keep both on one scale."""
+    strongest: str | None = None
+    distant: Sequence[str] = ()
+    """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
 
     @classmethod
     def of(
         cls, config: Mapping[str, Any], game: Game, gate: Gate, games_per_item: int, simulations: int | None
     ) -> Judge:
         peer = config.get(CLUSTER_FIELD, {}).get("peer")
-        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE), peer)
+        strength = config.get(CLUSTER_FIELD, {}).get("strength", {})
+        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE), peer, **strength)
 
     def spread(self, config: Mapping[str, Any], games: int) -> Judge:
         """Return the judge whose items spread these gate games over the cluster's slots."""
@@ -197,7 +203,9 @@ class Judge:
         shares: Counter[str] = Counter()
         # A built-in game's other agents are slow searches that measure nothing new.
         agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
-        opponents = _opponents(best, earlier, agents, count, turn)
+        opponents = _opponents(best, earlier, agents, count, turn, self.distant)
+        if self.strongest and self.strongest not in (best, *opponents) and (count > 2 or turn % 3 == 0):
+            opponents[min(1, count - 1)] = self.strongest
         if self.peer and self.peer != best and (count > 2 or turn % 2):
             opponents[-1] = self.peer
         for place, opponent in enumerate(opponents):
@@ -210,11 +218,14 @@ class Judge:
         return items
 
 
-def _opponents(best: str, earlier: Earlier, agents: Sequence[str], count: int, turn: int) -> list[str]:
+def _opponents(
+    best: str, earlier: Earlier, agents: Sequence[str], count: int, turn: int, distant: Sequence[str]
+) -> list[str]:
     """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the ``agents``.
 
     The first agent is the anchor. The others together get as many turns as it does. If there is room for only one
-    opponent, the previous best model gets half of the turns.
+    opponent, the previous best model gets half of the turns. The turns that ``distant`` opponents lose go to all
+    near ones.
     """
     weights: dict[str, float] = {
         model: 2 if earlier[-1][0] - number < NEAR else 1 for number, model in reversed(earlier)
@@ -224,6 +235,9 @@ def _opponents(best: str, earlier: Earlier, agents: Sequence[str], count: int, t
     previous, *others = weights
     if not others:
         return [previous] * count
+    if far := [each for each in others if each in distant]:
+        weights |= {each: DISTANT_SHARE * weights[each] for each in far}
+        others.insert(0, previous)
     bounds = list(accumulate(weights[each] for each in others))
     offset = turn * GOLDEN_RATIO % 1
     if count == 1 and offset >= 0.5 and previous not in agents:

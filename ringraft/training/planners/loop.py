@@ -6,20 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.base.schema import ID, INTEGER_MAX, Anything, Boolean, Field, Integer, Map, Nullable, Number, Object
+from ringraft.base.schema import ID, INTEGER_MAX, Anything, Field, Integer, Map, Nullable, Object
 from ringraft.games.arguments import (
     CONTENT,
     GAMES_MAX,
     GENERATION,
-    JUDGING_FIELDS,
     NAMED_MODEL,
     PARAMS,
     PLAYERS,
-    SIMULATIONS_MAX,
     TRAINING,
 )
+from ringraft.games.loop_fields import LOOP_FIELDS
 from ringraft.state.legacy import file_lists
-from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.training.catalog import BOARD
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore
@@ -27,8 +25,6 @@ from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
 
-GENERATIONS_MAX: Final = 1_000_000
-GENERATION_GAMES_MAX: Final = 1_000_000
 GAMES_PER_ITEM: Final = 20
 PLAY_ITEMS: Final = STEPS_MAX // 2
 """By default a generation has at most so many self-play items, which leaves room in its step for the rating games."""
@@ -43,7 +39,6 @@ BODY: Final = Object(
         "num_players": PLAYERS,
         "params": replace(PARAMS, always_valid=Map(Anything(), 0)),
         "name": Field(ID, "An experiment, with its own games, state and models. Starting it again continues it."),
-        "endless": Field(Boolean(), "Run self-play, training and rating side by side until the loop is cancelled."),
         "from": Field(GENERATION, "Fork: start a new experiment with the model, state and games of this generation."),
         "games_from": Field(
             Nullable(TRAINING),
@@ -57,42 +52,7 @@ BODY: Final = Object(
             refers=True,
             always_valid=Nullable(CONTENT),
         ),
-        "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
-        "num_games": Field(Integer(1, GENERATION_GAMES_MAX), "Self-play games per generation; 200 when left out."),
-        "games_per_item": Field(
-            Integer(1, GAMES_MAX),
-            "Games per work item. When left out 20, or in a loop with an end a 500th of `num_games` if that is more.",
-            refers=True,
-        ),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
-        "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
-        "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
-        "window": Field(
-            Integer(1, WINDOW_FILES_MAX),
-            "Train on the newest items that hold this many files; by default 60, or all new games if more.",
-        ),
-        "window_games": Field(
-            Integer(1, COUNT_MAX),
-            "Train on the newest items that hold this many games, instead of `window`.",
-        ),
-        "lead_games": Field(
-            Integer(0, COUNT_MAX),
-            "Endless loops: start no self-play while this many games wait for their first training. "
-            "At least `num_games`; 0 or left out for no limit.",
-            refers=True,
-        ),
-        "judge_games": Field(
-            Integer(2, GAMES_MAX), "Games that each new model plays against the best one; 40 when left out."
-        ),
-        "final_games": Field(
-            Integer(2, GAMES_MAX), "Games that the loop's last model plays against its first; 200 when left out."
-        ),
-        "threshold": Field(
-            Number(0.5, 1),
-            "The score against the best model that a new model needs to replace it; 0.55 if left out. "
-            "0.5 is an even score for any number of players.",
-        ),
-        **JUDGING_FIELDS,
+        **LOOP_FIELDS,
         "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the loop's id when left out."),
     }
 )

@@ -63,7 +63,11 @@ def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None,
         sentences.append(f"Since generation {generations[found.since]}: {_elo(found.recent)}.")
     if best is not None and found.model != best:
         sentences.append(f"The best model, generation {generations[best]}, has no rating games yet.")
-    if found.state is State.UNCLEAR and found.gain.low > 0 and found.recent.low > 0:
+    if found.peak is not None:
+        sentences.append(f"It seems much weaker than generation {generations[found.peak]}.")
+    elif found.is_contradicted:
+        sentences.append("The games against old models and fixed agents do not show this gain.")
+    elif found.state is State.UNCLEAR and found.gain.low > 0 and found.recent.low > 0:
         sentences.append("Among this many models, that could still be luck.")
     return sentences + kept
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import Z_95, Interval
+from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, expected_score
 
 BASE: Final = 1500.0
 """The mean rating of a group of agents that no game links to an anchor."""
@@ -43,6 +43,21 @@ class Rating:
         return self.is_anchored and not self.is_provisional
 
 
+class Match(NamedTuple):
+    """An agent's games against one opponent. Repeated games count once."""
+
+    opponent: str
+    points: float
+    games: float
+    is_gate: bool
+    handicap_elo: float
+    """What it gains by having more seats than the opponent."""
+
+    def chance(self, lead_elo: float) -> float:
+        """Return the expected score with this lead over the opponent. It is never 0 or 1."""
+        return expected_score(max(-ELO_SHOWN_MAX, min(ELO_SHOWN_MAX, lead_elo + self.handicap_elo)))
+
+
 class Ratings:
     """The ratings of one game, strongest first, and the differences between them."""
 
@@ -52,16 +67,22 @@ class Ratings:
         are_linked: Callable[[str, str], bool] = lambda one, other: False,
         variance: Callable[[str, str], float] = lambda one, other: math.inf,
         first_seen: Mapping[str, int] | None = None,
+        matches_of: Callable[[str], list[Match]] = lambda agent: [],
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link."""
         self.rows = sorted(rows, key=lambda row: (-row.elo, row.model))
         self.first_seen = first_seen or {}
         """The wall-clock time of each agent's first rated result, oldest first."""
+        self.matches_of = matches_of
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 
     def of(self, agent: str) -> Rating | None:
         return self._by_agent.get(agent)
+
+    def elo_of(self, agent: str) -> float:
+        """Raises KeyError if the agent is not rated."""
+        return self._by_agent[agent].elo
 
     def are_linked(self, agent: str, other: str) -> bool:
         """Whether rating games link two agents."""

@@ -21,7 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ringraft.training.ratings.elimination import Floats, Indexes
-from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Rating, Ratings
+from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Match, Rating, Ratings
 from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by
 from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
@@ -84,7 +84,9 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     def variance(one: str, other: str) -> float:
         return scale.variance_between(scale.place[one], scale.place[other])
 
-    return Ratings(rows, are_linked, variance, first_seen)
+    return Ratings(
+        rows, are_linked, variance, first_seen, lambda agent: contests.matches_of(scale.place[agent], agents)
+    )
 
 
 class _Table(NamedTuple):
@@ -115,6 +117,16 @@ class _Table(NamedTuple):
 
     def rows(self, index: NDArray[np.bool_] | Indexes) -> _Table:
         return _Table._make(column[index] for column in self)
+
+    def matches_of(self, agent: int, names: Sequence[str]) -> list[Match]:
+        """Return the contests that an agent had with one other."""
+        own = self.rows((self.agents[:, :2] == agent).any(1) & ~self.copies[:, 2:].any(1))
+        matches = []
+        for agents, copies, points, _, is_gate in zip(*(column.tolist() for column in own), strict=True):
+            seat = agents.index(agent)
+            handicap_elo = ELO_SCALE * math.log10(copies[seat] / copies[1 - seat])
+            matches.append(Match(names[agents[1 - seat]], points[seat], sum(points), is_gate, handicap_elo))
+        return matches
 
 
 class _Scale:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from statistics import NormalDist
 from typing import Final
 
+from ringraft.training.ratings import decline, yardsticks
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.statistics import Z_95, Interval
 
@@ -48,6 +49,10 @@ class Verdict:
     recent: Interval | None = None
     newer: int = 0
     """The number of rated models that are newer than the best one."""
+    peak: str | None = None
+    """An older model that ``model`` seems to have fallen far below."""
+    is_contradicted: bool = False
+    """The games against old models and fixed agents do not show the gain."""
 
 
 def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdict:
@@ -78,7 +83,14 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
         _Stretch.of(ratings, new, old, last - place[old])
         for new, old, last in ((model, first, end), (since, first, place[since]), (model, since, end))
     )
-    return Verdict(_state(gain, earlier, recent), model, first, gain.elo, since, recent.elo, newer)
+    found = Verdict(_state(gain, earlier, recent), model, first, gain.elo, since, recent.elo, newer)
+    if found.state is not State.GAINING:
+        return found
+    if (assessment := decline.assess(ratings, model, older)).is_suspect:
+        return replace(found, state=State.UNCLEAR, peak=assessment.strongest[0])
+    if yardsticks.contradict_gain(ratings, [*older, model]):
+        return replace(found, state=State.UNCLEAR, is_contradicted=True)
+    return found
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringraft.problems.training import of_ratings
+from ringraft.problems.strength import of_ratings
 from ringraft.state.model import Purpose
 from ringraft.training.history import lines
 from ringraft.training.history.lines import Verdicts

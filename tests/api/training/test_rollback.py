@@ -17,7 +17,7 @@ from ringraft.duties import generations as recalling
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.missing_files import Missing
 from ringraft.problems.lineage import of_lineages
-from ringraft.problems.training import COLLAPSED_MIN, of_training
+from ringraft.problems.strength import COLLAPSED_MIN, of_strength
 from ringraft.state import invariants
 from ringraft.state.commands import Configure
 from ringraft.state.model import Command
@@ -379,21 +379,20 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
     await add("broken")
     run.wins = False
     training = await run.until_after(1 + COLLAPSED_MIN, "training")
-    assert not list(of_training(run.tables))
+    assert not list(of_strength(run.tables))
     await run.post("/work/complete", **await run.report(training))
     await run.until_after(2 + COLLAPSED_MIN, "selfplay")
     await run.post("/loop/pause", id=loop)
-    [problem] = of_training(run.tables)
-    assert problem.cause == Naming("collapsed", "since generation 3", "version 2")
-    assert problem.fix == Naming("ringraft game restore toy 1", f"ringraft model rollback {KEY} --to 2")
-    assert problem.fix == Naming(f"ringraft dataset exclude {KEY} --version 2", f"ringraft loop resume {loop}")
+    [problem] = of_strength(run.tables)
+    assert problem.cause == Naming("collapsed", "since generation 3", "from version 1 to 2")
+    assert problem.fix.endswith(f"ringraft loop recover {loop} --to 2")
     await run.post("/loop/cancel", id=loop)
     await run.start("endless")
     await run.until_after(3 + 2 * COLLAPSED_MIN, "selfplay")
-    [problem] = of_training(run.tables)
-    assert problem.cause == Naming("version 2", "from generation 3 on"), "also where an earlier loop trained that"
+    [problem] = of_strength(run.tables)
+    assert problem.cause == Naming("from version 1 to 2"), "also where an earlier loop trained that"
     await run.post("/models/toy/rollback", to=2)
-    assert not list(of_training(run.tables))
+    assert not list(of_strength(run.tables))
 
 
 @pytest.mark.parametrize("repair", ["restore", "add"])
@@ -421,9 +420,9 @@ async def test_a_collapse_names_new_code_although_its_first_models_passed_the_ga
     await run.until_after(best, "selfplay")
     run.wins = False
     await run.until_after(best + COLLAPSED_MIN, "selfplay")
-    [problem] = of_training(run.tables)
-    assert ("game restore toy 1" in problem.fix) == ("from generation 3 on" in problem.cause) == is_code_named
-    assert f"--to {2 if is_code_named else best}," in problem.fix
+    [problem] = of_strength(run.tables)
+    assert ("from version 1 to 2" in problem.cause) == is_code_named
+    assert problem.fix.endswith(f"--to {2 if is_code_named else best}")
     await add("corrected")
     assert (await run.post("/models/toy/rollback", to=best))["warnings"] == [Naming("--version 2")]
 

@@ -46,13 +46,17 @@ from ringraft.state.records import (
     SEQS_PER_ENTRY,
     BackOff,
     CampaignOrder,
+    Check,
     EndlessOrder,
     Failures,
     KeyRecord,
     PoolOrder,
+    Recovery,
     ScheduleOrder,
     Selection,
     Setback,
+    StopCause,
+    Strength,
     VoterRecord,
 )
 from tests.breadth import examples
@@ -218,7 +222,13 @@ EVERY_OP_SINCE_8 = (
 )
 """The commands that version 8 introduced or gave a new field."""
 FAILURES = Failures(2, Purpose.PLAY, "loop-1.g1.play.0", "no engine", "w1", 3, 5000, 40)
+STRENGTH = Strength(5, (4, 3), True, False, ("random",), 0)
+FALL = Check("loop-1", 5, 4, "", 470, (0, 0, 60))
 EVERY_OP_SINCE_9 = (
+    ops.NoteStrength("nim_2p", 0, STRENGTH),
+    ops.NoteCheck("nim_2p", None, FALL, NewItem("plan", b"\x80")),
+    ops.StopLoop("loop-1", 4, StopCause.BUDGET, "why"),
+    ops.RecoverLoop("loop-1", 4, ops.RollBack("nim_2p", 4), ops.RestoreGame("nim", 1), recovery=Recovery(FALL, 9, "")),
     ops.SetStoreFolder(0, "a-b", "a-c", ("0f",), "a-b"),
     ops.TakeStep(
         "loop-1", 4, b"\x80", (NewItem("selfplay", b"\x80", origin=Origin("loop-1", 1, Purpose.PLAY)),), None, FAILURES
@@ -486,6 +496,7 @@ def every_record_since_7(version: int) -> StateMachine:
     if version >= 9:
         batch += (Command(ops.SetStoreFolder(0, "a-b", "a-c", ("0f",), "a-b")),)
         batch += (Command(ops.ChangeLoop("loop-1", msgpack.packb({"num_games": 5}), b"", ENDLESS)),)
+        batch += (Command(ops.PromoteModel("rated_2p", bytes(32))), Command(ops.NoteStrength("rated_2p", 1, STRENGTH)))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, batch))
     return machine
 

@@ -21,18 +21,18 @@ from ringraft.state.training.decide.loop import LoopChanges
 from ringraft.state.training.decide.promotion import promoted
 from ringraft.state.training.records import FAILED, TrainingTables
 
-_OUTDATED = Rejected("conflict", "the run has changed since this was decided")
+OUTDATED = Rejected("conflict", "the run has changed since this was decided")
 
 
 @decides(ops.TakeStep)
 def take_step(tables: TrainingTables, op: ops.TakeStep, at: EntryContext) -> Decision | Rejected:
     step = tables.item(op.work_id)
     if step is None or step.state is not PENDING:
-        return _OUTDATED
+        return OUTDATED
     key = key_of(step.spec.new)
     loop = loops.loop_of(tables, step)
     if op.revision != loops.revision_of(tables, key, loop):
-        return _OUTDATED
+        return OUTDATED
     if op.error:
         return _fail_step(tables, step, op.error, at)
     promotion = promoted(tables, step, op.result, at)
@@ -77,9 +77,9 @@ def _ended(step: Item, state: WorkState, end: End, error: str | None) -> Item:
 
 @decides(ops.FailLoop)
 def fail_loop(tables: TrainingTables, op: ops.FailLoop, at: EntryContext) -> Decision | Rejected:
-    loop = _unchanged_loop(tables, op.loop_id, op.revision, at)
+    loop = unchanged_loop(tables, op.loop_id, op.revision, at)
     if loop is None:
-        return _OUTDATED
+        return OUTDATED
     if loop.record.step:
         loop.record = replace(loop.record, step_config=tables.items[loop.record.step].spec.new.config)
     loop.end(FAILED, op.why, op.failed_item, op.error)
@@ -88,9 +88,9 @@ def fail_loop(tables: TrainingTables, op: ops.FailLoop, at: EntryContext) -> Dec
 
 @decides(ops.BackOffLoop)
 def back_off_loop(tables: TrainingTables, op: ops.BackOffLoop, at: EntryContext) -> Decision | Rejected:
-    loop = _unchanged_loop(tables, op.loop_id, op.revision, at)
+    loop = unchanged_loop(tables, op.loop_id, op.revision, at)
     if loop is None:
-        return _OUTDATED
+        return OUTDATED
     loop.record = replace(loop.record, back_off=op.back_off)
     loop.hold(loops.live_items(tables, op.loop_id))
     loop.emit("LOOP_WAITING", work_id=op.back_off.cause.work_id, error=op.back_off.cause.error)
@@ -99,14 +99,14 @@ def back_off_loop(tables: TrainingTables, op: ops.BackOffLoop, at: EntryContext)
 
 @decides(ops.RetryLoop)
 def retry_loop(tables: TrainingTables, op: ops.RetryLoop, at: EntryContext) -> Decision | Rejected:
-    loop = _unchanged_loop(tables, op.loop_id, op.revision, at)
+    loop = unchanged_loop(tables, op.loop_id, op.revision, at)
     if loop is None:
-        return _OUTDATED
+        return OUTDATED
     loop.retry_starts()
     return loop.decision(Done({}))
 
 
-def _unchanged_loop(tables: TrainingTables, loop_id: str, revision: int, at: EntryContext) -> LoopChanges | None:
+def unchanged_loop(tables: TrainingTables, loop_id: str, revision: int, at: EntryContext) -> LoopChanges | None:
     record = tables.loops.get(loop_id)
     if record is None or record.state != ACTIVE or revision != loops.revision_of(tables, record.key, record):
         return None
@@ -118,7 +118,7 @@ def _unchanged_loop(tables: TrainingTables, loop_id: str, revision: int, at: Ent
 @decides(ops.DropStates)
 def drop_states(tables: TrainingTables, op: ops.DropStates, at: EntryContext) -> Decision | Rejected:
     if op.revision != loops.revision_of(tables, op.key, None):
-        return _OUTDATED
+        return OUTDATED
     ledger = Ledger(tables, op.key)
     ledger.keep_only([number for number in generations.kept(tables, op.key) if number not in op.generations])
     return Decision(Done({}), records=ledger.records())

@@ -38,7 +38,9 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
     version = _newest(tables, op.name) + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
-    record = replace(record, has_state=op.has_state, has_new_fields=op.has_new_fields)
+    record = replace(
+        record, has_state=op.has_state, has_new_fields=op.has_new_fields, has_loop_section=op.has_loop_section
+    )
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),

@@ -28,7 +28,8 @@ from ringraft.state.training.decide import campaign
 from ringraft.state.training.decide.change import differences, with_new_loop, with_settings
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 from ringraft.state.training.games import with_game
-from ringraft.state.training.records import CANCELLED, DONE, FAILED, LoopRecord, TrainingTables, UsageRecord
+from ringraft.state.training.protection import stop_cause
+from ringraft.state.training.records import CANCELLED, DONE, FAILED, LoopRecord, StopCause, TrainingTables, UsageRecord
 from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
 
 LOOPS_MAX = 256
@@ -97,7 +98,10 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
     found = differences(tables, record, changes.given_settings(loop.record))
     loop.records |= with_settings(tables, record, found, op.by, at)
     loop.emit("LOOP_CHANGED", settings=[one.view() for one in found], text=changes.text_of(found), by=op.by)
-    return loop.answer("set")
+    decision = loop.answer("set")
+    if op.lifts_budget and stop_cause(record) is StopCause.BUDGET:
+        decision.then = [ops.ControlLoop(op.loop_id, "resume", op.by)]
+    return decision
 
 
 def _changeable(tables: TrainingTables, loop_id: str, at: EntryContext) -> LoopChanges | Rejected:
@@ -203,11 +207,11 @@ class LoopChanges:
         self._added = 1
         return None
 
-    def set_state(self, state: str, event: str) -> None:
-        """Pause the loop, or end its pause. Running items go on."""
-        self.record = replace(self.record, state=state, changed_wall_ms=self._at.wall_ms)
+    def set_state(self, state: str, event: str, why: str = "") -> None:
+        """Pause the loop, or end its pause. Running items go on. Only a pause of its own has a ``why``."""
+        self.record = replace(self.record, state=state, why=why, changed_wall_ms=self._at.wall_ms)
         self._set_campaigns(state, "its loop is paused" if state == PAUSED else "")
-        self.emit(event)
+        self.emit(event, **({"why": why} if why else {}))
         if state == PAUSED:
             self.hold(self._live())
         else:

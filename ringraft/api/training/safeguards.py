@@ -1,0 +1,77 @@
+"""Checks the requests about a loop's safeguards: ``on_collapse``, ``on_plateau``, ``budget`` and ``loop recover``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.api.server.route import Call
+from ringraft.api.training.generations import check_files
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.games.loop_fields import SAFEGUARDS
+from ringraft.state.commands import RecoverLoop
+from ringraft.state.model import Rejected
+from ringraft.state.records import PAUSED
+from ringraft.state.tables import Tables
+from ringraft.state.training import protection
+from ringraft.state.training.games import loops_of
+from ringraft.training.controller import recovery
+from ringraft.training.controller.safeguards import why_over_budget
+from ringraft.training.history.loops import settings_of
+
+
+def admit(call: Call, defaults: Mapping[str, Any]) -> None:
+    """Raise Problem if the cluster or the caller cannot have the requested safeguards. ``defaults`` are the game's."""
+    if given := [name for name in SAFEGUARDS if name in call.body]:
+        _check_version(call.node.replica.machine.tables, given[0])
+    is_own_choice = call.body.get("on_collapse") == "rollback" and defaults.get("on_collapse") != "rollback"
+    if is_own_choice and not call.principal.may((Role.DEVELOPER,)):
+        message = "on_collapse=rollback restores code, so it needs the developer role or the game's default; use pause"
+        raise Problem("forbidden", message)
+
+
+def _check_version(tables: Tables, what: str) -> None:
+    if tables.version < protection.PROTECTION_SINCE:
+        raise Problem("upgrading", f"{what} needs release 0.5 on every voter: upgrade them first")
+
+
+def warnings(call: Call, config: Mapping[str, Any]) -> list[str]:
+    """Name the safeguards that cannot work."""
+    tables, found = call.node.replica.machine.tables, []
+    has_prices = bool(tables.pools) or any(node.price is not None for node in tables.nodes.values())
+    if config.get("budget") and not has_prices:
+        found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
+    if config.get("rating_share") == 0:
+        active = (name for name in ("on_collapse", "on_plateau") if config.get(name, "warn") != "warn")
+        found += (f"with rating_share=0, {name} sees only the games of a gate" for name in active)
+    return found
+
+
+def check_budget(tables: Tables, loop_id: str) -> None:
+    """Raise Problem if a paused loop would pause again at once."""
+    loop = tables.loops.get(loop_id)
+    if loop is None or loop.state != PAUSED:
+        return
+    if (why := why_over_budget(tables, loop, settings_of(loop).get("budget"))) is not None:
+        raise Problem("conflict", f"{loop_id} stays paused, because {why}: raise budget with 'ringraft loop set'")
+
+
+def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
+    """Return the command of ``loop recover``, and its warnings. Raises Problem."""
+    tables = call.node.replica.machine.tables
+    _check_version(tables, "loop recover")
+    loop = tables.loops.get(loop_id)
+    if loop is None:
+        raise Problem("not_found", f"there is no loop {loop_id} that can be changed")
+    number = call.body.get("to") or next(iter(protection.strongest_of(tables, loop.key)), None)
+    if number is None:
+        raise Problem("conflict", f"no model of {loop.key} is rated yet: name a generation with --to")
+    op = recovery.plan(tables, loop, number, call.principal.name)
+    if isinstance(op, Rejected):
+        raise Problem(op.code, op.detail, members=op.members)
+    found = check_files(call, tables.generations[loop.key, number])
+    if op.code is not None:
+        others = (other for other in loops_of(tables, op.code.name) if other != loop_id)
+        found += (f"{other} now runs version {op.code.version} of the code too" for other in others)
+    return op, found

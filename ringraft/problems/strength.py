@@ -1,0 +1,201 @@
+"""The problems of a run's strength, and what its loop has done by itself: a collapse, a plateau, a spent budget."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import takewhile
+from typing import Any, Final
+
+from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
+from ringraft.problems.training import ENDED_SHOWN_MS, Training, trainings
+from ringraft.responses.ratings import Verdict
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.records import DONE, PAUSED, Check, LoopRecord, StopCause
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations, protection
+from ringraft.training.controller import recovery, safeguards
+from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.loops import settings_of
+from ringraft.training.ratings.decline import WARM_UP_GENERATIONS
+from ringraft.training.ratings.verdict import RECENT_MIN, State
+
+RATINGS_EVERY_S: Final = 10.0
+REJECTIONS_MIN: Final = RECENT_MIN
+COLLAPSED_MIN: Final = 5
+COLLAPSED_SCORE_MAX: Final = 0.1
+"""About 380 Elo below the best model. The models of a plateau score near 0.5."""
+NEW_CHANGE_GENERATIONS: Final = 10
+"""A bad change may give good models for this long, because their windows still hold mostly good games."""
+CHECK_STARTS_S: Final = 90.0
+"""A loop's "No" is told after this time, so that a collapse which is about to be confirmed is told only once."""
+BUDGET_FACTOR: Final = 1.5
+"""The advised budget, as a multiple of what is spent."""
+STALLED: Final = {State.PLATEAU: "has stopped improving", State.LOSING: "is getting weaker"}
+
+
+def of_strength(tables: Tables) -> Iterator[Problem]:
+    """The problems that the state shows."""
+    for training in trainings(tables):
+        if (loop := training.loop) is not None:
+            found = (_decline(training, loop), _rolled_back(training, loop), _budget_spent(training, loop))
+            yield from filter(None, found)
+
+
+def _is_being_handled(training: Training) -> bool:
+    """Whether the loop is checking a fall, or is about to answer one. Its owner is told the outcome."""
+    check = protection.check_of(training.tables, training.key)
+    if training.loop is None or not training.is_running or check is None:
+        return False
+    return bool(check.step) or safeguards.unanswered_fall(training.tables, training.loop) is not None
+
+
+def _decline(training: Training, loop: LoopRecord) -> Problem | None:
+    tables, key = training.tables, training.key
+    if (fall := protection.fall_of(tables, key)) is not None:
+        return None if _is_being_handled(training) else _collapse(training, loop, _fall_text(fall), fall.strongest)
+    if protection.stop_cause(loop) is StopCause.PLATEAU:
+        cause = "its loop has paused itself, as on_plateau says"
+        fix = f"to try {RECENT_MIN} more generations, run ringraft loop resume {loop.loop_id}"
+        told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
+        return training.problem(
+            "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
+        )
+    rejected = _last_rejected(tables, loop)
+    scored = (one for one in rejected if one.get("score") is not None)
+    collapsed = list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
+    # No check can decide if a match repeats its games, or while a voter is of release 0.4.
+    if len(collapsed) >= COLLAPSED_MIN and not _is_being_handled(training):
+        cause = f"every model since generation {collapsed[-1].get('number', 0)} "
+        cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
+        best = generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
+        return _collapse(training, loop, cause, best)
+    return _rejections(training, len(rejected)) if training.is_running else None
+
+
+def _last_rejected(tables: Tables, loop: LoopRecord) -> list[dict[str, Any]]:
+    """Return the entries of a loop's history since its last promotion or rollback, newest first."""
+    since = max((one.newest for one in generations.ancestry_of(tables, loop.key).rollbacks), default=-1)
+    history = unpacked_map(loop.report).get("history", ())
+    judged = (one for one in reversed(history) if one.get("number", 0) > since and one.get("promoted") is not None)
+    return list(takewhile(lambda one: not one["promoted"], judged))
+
+
+def _fall_text(fall: Check) -> str:
+    wins, draws, losses = fall.record
+    return (
+        f"generation {fall.generation} won {wins}, drew {draws} and lost {losses} against generation {fall.strongest}"
+    )
+
+
+def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) -> Problem:
+    number, changed = _last_good(training.tables, loop, strongest)
+    if changed:
+        cause += f", after a change of {changed}"
+    fall = protection.fall_of(training.tables, training.key)
+    told = [] if fall is None else [str(fall.generation)]
+    if protection.stop_cause(loop) is StopCause.COLLAPSE:
+        cause += f", and the loop has paused itself because {loop.why}"
+    return training.problem("models_collapsed", ERROR, "has collapsed", cause, _way_back(training, number), None, *told)
+
+
+def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
+    """Return the generation to go back to, and what has changed since. If nothing has, a recent change is suspected."""
+    earlier = protection.before_changes(tables, loop.key)
+    for number in (strongest, *(one for one in earlier if 0 < strongest - one <= NEW_CHANGE_GENERATIONS)):
+        generation = generations.generation(tables, loop.key, number)
+        if generation is not None and (changed := recovery.changed_since(tables, loop, generation)):
+            return number, changed
+    return strongest, ""
+
+
+def _way_back(training: Training, number: int) -> str:
+    tables, loop = training.tables, training.loop
+    generation = generations.generation(tables, training.key, number)
+    if generation is None:
+        return _look(training)
+    if not protection.can_go_back_to(tables, generation):
+        return f"to choose a generation that still has its trainer's state, run ringraft model list {training.key}"
+    if loop is None or loop.state == DONE or not recovery.is_possible(tables, loop, number):
+        return f"to go back, run ringraft model rollback {training.key} --to {number}"
+    return f"to go back with the settings and code of then, run ringraft loop recover {loop.loop_id} --to {number}"
+
+
+def _look(training: Training) -> str:
+    return f"to see its ratings, run ringraft elo progress --config {training.key}"
+
+
+def _way_out(training: Training) -> str:
+    if training.loop is None:
+        return _look(training)
+    return f"to stop paying for it, run ringraft loop pause {training.loop.loop_id}"
+
+
+def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
+    done = loop.recovery
+    if done is None or training.tables.wall_ms - done.wall_ms >= ENDED_SHOWN_MS:
+        return None
+    cause = _fall_text(done.fall)
+    if done.restored:
+        cause += f", so its loop also changed {done.restored}"
+    title, told = f"went back to generation {done.fall.strongest}", str(done.fall.generation)
+    return training.problem("rolled_back", WARNING, title, cause, _look(training), done.wall_ms, told)
+
+
+def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
+    if protection.stop_cause(loop) is not StopCause.BUDGET:
+        return None
+    budget = math.ceil(BUDGET_FACTOR * safeguards.dollars_spent(training.tables, loop))
+    fix = f"to go on, run ringraft loop set {loop.loop_id} budget={budget}"
+    problem = training.problem("loop_budget_spent", WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)
+    told = f"loop_budget_spent:{loop.loop_id}:{settings_of(loop).get('budget')}"
+    return replace(problem, notice=Notice("budget", f"{training.key} has spent its budget", (told,)))
+
+
+def _rejections(training: Training, count: int) -> Problem | None:
+    if count < REJECTIONS_MIN:
+        return None
+    cause = f"the gate has rejected the last {count} models"
+    return training.problem("gate_rejects", WARNING, STALLED[State.PLATEAU], cause, _way_out(training))
+
+
+async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
+    """The running trainings whose verdict is "No" or "Not lately", and the paused loops with "No".
+
+    A pause answers a plateau, but is only the first step of a repair. Raises ArchiveBusy, TimeoutError.
+    """
+    found: list[Problem | None] = []
+    for training in trainings(tables):
+        loop = training.loop
+        is_paused = loop is not None and loop.state == PAUSED
+        if not (training.is_running or is_paused) or training.key not in tables.lineages:
+            continue
+        verdict = await verdicts.of(tables, training.key)
+        known = None if loop is None else _decline(training, loop)
+        if verdict["state"] == State.LOSING.value and (verdict["generation"] or 0) > WARM_UP_GENERATIONS:
+            if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
+                found.append(_losing(training, verdict))
+        elif verdict["state"] == State.PLATEAU.value and not is_paused and known is None:
+            found.append(_plateau(training, verdict))
+        elif loop is None:
+            found.append(_rejections(training, verdict["newer_models"]))
+    return list(filter(None, found))
+
+
+def _losing(training: Training, verdict: Verdict) -> Problem:
+    cause = f'the answer to "Getting stronger?" is "{verdict["answer"]}" at generation {verdict["generation"]}'
+    strongest = protection.strongest_of(training.tables, training.key)
+    fix = _way_back(training, strongest[0] if strongest else verdict["first_generation"] or 0)
+    keys = State.PLATEAU.value, State.LOSING.value
+    problem = training.problem("not_improving", ERROR, STALLED[State.LOSING], cause, fix, None, *keys)
+    if training.loop is None or problem.notice is None:
+        return problem
+    return replace(problem, notice=problem.notice._replace(after_s=CHECK_STARTS_S))
+
+
+def _plateau(training: Training, verdict: Verdict) -> Problem:
+    since = verdict["since_generation"] or verdict["generation"]
+    cause = f'the answer to "Getting stronger?" is "{verdict["answer"]}", with no clear gain since generation {since}'
+    title = STALLED[State.PLATEAU]
+    return training.problem("not_improving", WARNING, title, cause, _way_out(training), None, State.PLATEAU.value)

@@ -1,0 +1,97 @@
+"""Reads what protects a run: its strongest models, a confirmed fall, and the generations before its changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ringraft.state.training import changes, generations
+from ringraft.state.training.records import (
+    Check,
+    GenerationRecord,
+    LoopRecord,
+    RunChange,
+    StopCause,
+    Strength,
+    TrainingTables,
+)
+
+PROTECTION_SINCE = 9
+STEERING = frozenset(
+    {"on_collapse", "on_plateau", "budget", "generations", "final_games", "games_from"}
+    | {"requirements", "stage_requirements"}
+)
+"""The settings that say where and how long a run trains, and not how. Going back leaves them as they are."""
+
+
+def strength_of(tables: TrainingTables, key: str) -> Strength | None:
+    """Return what the ratings last said of a run, unless a rollback has made that obsolete."""
+    record = tables.strengths.get(key)
+    if record is None or generations.is_abandoned(tables, key, record.strength.generation):
+        return None
+    return record.strength
+
+
+def strongest_of(tables: TrainingTables, key: str) -> list[int]:
+    """Return up to two generations that are not abandoned, the strongest first."""
+    record = tables.strengths.get(key)
+    numbers = () if record is None else record.strength.strongest
+    known = (number for number in numbers if (key, number) in tables.generations)
+    return [number for number in known if not generations.is_abandoned(tables, key, number)]
+
+
+def check_of(tables: TrainingTables, key: str) -> Check | None:
+    """Return a run's last check, unless a rollback has abandoned its model."""
+    record = tables.strengths.get(key)
+    if record is None or record.check is None or generations.is_abandoned(tables, key, record.check.generation):
+        return None
+    return record.check
+
+
+def fall_of(tables: TrainingTables, key: str) -> Check | None:
+    """Return the check that has confirmed a fall, while that lasts."""
+    check, strength = check_of(tables, key), strength_of(tables, key)
+    if check is None or not check.fall_elo:
+        return None
+    has_caught_up = strength is not None and strength.is_level and strength.generation > check.generation
+    return None if has_caught_up else check
+
+
+def stopped_at(loop: LoopRecord, cause: StopCause) -> int:
+    """Return the newest generation when the loop last paused itself for this cause, or 0."""
+    return dict(loop.stops).get(cause, 0)
+
+
+def stop_cause(loop: LoopRecord) -> StopCause | None:
+    """Return why the loop has paused itself, while that pause lasts."""
+    return loop.stops[-1][0] if loop.why and loop.stops and not loop.has_ended else None
+
+
+def line_to(tables: TrainingTables, key: str, number: int) -> Iterator[GenerationRecord]:
+    """Yield a generation and its ancestors in the same run, newest first."""
+    while (generation := generations.generation(tables, key, number)) is not None:
+        yield generation
+        if generation.parent_key or generation.parent >= number:
+            return
+        number = generation.parent
+
+
+def can_go_back_to(tables: TrainingTables, generation: GenerationRecord) -> bool:
+    is_whole = bool(generation.state) or not generation.has_state
+    return is_whole and not generations.is_abandoned(tables, generation.key, generation.number)
+
+
+def before_changes(tables: TrainingTables, key: str) -> Iterator[int]:
+    """Yield the generations from which other settings or other code went on, newest first and each once."""
+    seen = set()
+    for change in filter(_concerns_training, reversed(changes.changes_of(tables, key))):
+        first = generations.generation(tables, key, changes.first_with(tables, key, change))
+        if first is None or first.parent_key or first.parent in seen:
+            continue
+        seen.add(first.parent)
+        parent = generations.generation(tables, key, first.parent)
+        if parent is not None and can_go_back_to(tables, parent):
+            yield parent.number
+
+
+def _concerns_training(change: RunChange) -> bool:
+    return change.versions is not None or any(one.name not in STEERING for one in changes.differences_in(change))

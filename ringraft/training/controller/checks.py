@@ -1,0 +1,99 @@
+"""Starts the match that confirms a suspected fall, and reads its outcome.
+
+It is a gauntlet, so it counts repeated games once, and lets a second worker confirm a one-sided score.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgpack
+
+from ringraft.state.commands import NoteCheck
+from ringraft.state.model import NewItem, Origin, Purpose
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.records import ACTIVE, Check, LoopRecord, Strength
+from ringraft.state.tables import Tables
+from ringraft.state.training import protection
+from ringraft.state.training.decide.change import newest_loop
+from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
+from ringraft.training.history.loops import settings_of
+from ringraft.training.plan_item import WORK_TYPE
+from ringraft.training.planners.game import GAME_KEYS
+from ringraft.training.planners.gauntlet import GAMES_PER_ITEM
+from ringraft.training.planners.loop import Loop
+from ringraft.training.planners.planning import PLANNER_FAULTS
+from ringraft.training.ratings import decline
+from ringraft.worker.task import ArgumentError
+
+
+def advance(tables: Tables, key: str) -> NoteCheck | None:
+    """Return the command that starts a check, follows it, or ends the fall that it found."""
+    check, strength = protection.check_of(tables, key), protection.strength_of(tables, key)
+    if check is not None and check.step:
+        followed = _follow(tables, check)
+        return None if followed == check else NoteCheck(key, check, followed)
+    if strength is None or (check is not None and strength.generation <= check.generation):
+        return None
+    loop = newest_loop(tables, key)
+    if loop is None or loop.state != ACTIVE:
+        return None
+    if check is not None and check.fall_elo:
+        if strength.is_level:
+            return NoteCheck(key, check, replace(check, fall_elo=0))
+        if check.loop_id == loop.loop_id:
+            return None
+    if not strength.is_suspect or strength.generation <= decline.WARM_UP_GENERATIONS:
+        return None
+    try:
+        return _start(tables, loop, strength)
+    except (ArgumentError, *PLANNER_FAULTS):
+        return None  # The loop's first step was added by hand, and fails with the reason.
+
+
+def _follow(tables: Tables, check: Check) -> Check:
+    step = tables.item(check.step)
+    if step is None:
+        return replace(check, step="")
+    if step.end is None:
+        return check
+    result = unpacked_map(step.end.result)
+    if step.end.then is not None or not result.get("passed"):
+        return replace(check, step=step.end.then or "")
+    [match] = result["opponents"]
+    record = (match["losses"], match["draws"], match["wins"])
+    return replace(check, step="", fall_elo=round(match["elo"]["low"]), record=record)
+
+
+def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | None:
+    config = settings_of(loop)
+    if strength.generation < config.get("first_generation", 1):
+        return None
+    suspect = tables.generations[loop.key, strength.generation]
+    ancestors = (tables.generations[loop.key, number] for number in strength.strongest)
+    strongest = next(one for one in ancestors if one.model != suspect.model)
+    settings = Loop.of(config)
+    gauntlet = {name: config[name] for name in GAME_KEYS if name in config} | decline.CHECK
+    gauntlet |= {
+        "planner": "gauntlet",
+        "candidate": strongest.model.hex(),
+        "opponents": [suspect.model.hex()],
+        "games_per_item": min(settings.games_per_item, GAMES_PER_ITEM),
+    }
+    if settings.simulations is not None:
+        gauntlet["simulations"] = settings.simulations
+    work_id = f"{loop.loop_id}.g{suspect.number}.check"
+    step = NewItem(
+        WORK_TYPE,
+        msgpack.packb(gauntlet),
+        work_id,
+        PLAN_PRIORITY,
+        PLAN_ATTEMPTS,
+        group=work_id,
+        class_key=loop.class_key,
+        experiment=loop.experiment,
+        # With a generation, its end would count as that of the generation's gate.
+        origin=Origin(loop.loop_id, 0, Purpose.STEP),
+    )
+    check = Check(loop.loop_id, suspect.number, strongest.number, work_id)
+    return NoteCheck(loop.key, tables.strengths[loop.key].check, check, step)

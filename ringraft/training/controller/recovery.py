@@ -1,0 +1,140 @@
+"""Plans a loop's way back to a generation, with the settings and the code that trained it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.state.commands import ChangeLoop, ControlLoop, ExcludeGames, RecoverLoop, RestoreGame, RollBack
+from ringraft.state.model import Rejected
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decision import EntryContext
+from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChange, Selection
+from ringraft.state.tables import Tables
+from ringraft.state.training import changes, generations, loops, protection
+from ringraft.state.training.changes import PARAMS_PREFIX, Difference
+from ringraft.state.training.datasets import source_of
+from ringraft.state.training.decide.change import differences
+from ringraft.state.training.decide.loop import WHY_CHARS_MAX
+from ringraft.state.training.decide.protection import recover_loop
+from ringraft.state.training.games import game_name
+from ringraft.training.controller.orders import order_of
+from ringraft.training.planners.loop import Loop, changed
+from ringraft.worker.task import ArgumentError
+
+WHY_EXCLUDED: Final = "played with settings or code that were taken back"
+
+
+def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop | Rejected:
+    """Return the command that takes a loop back to a generation and lets it go on."""
+    target = generations.to_go_on_from(tables, loop.key, number)
+    if isinstance(target, Rejected):
+        return target
+    settings = _settings_of(tables, loop, target)
+    undone = differences(tables, loop, settings)
+    versions = _versions(tables, loop, target)
+    try:
+        change = _change(tables, loop, settings, by)
+    except ArgumentError as fault:
+        return Rejected("conflict", f"the settings of generation {number} do not fit {loop.loop_id}: {fault}")
+    plays_otherwise = versions is not None or any(_reaches_self_play(tables, loop, one) for one in undone)
+    return RecoverLoop(
+        loop.loop_id,
+        loops.revision_of(tables, loop.key, loop),
+        RollBack(loop.key, number, by=by, best=_best_at(tables, target)),
+        code=None if versions is None else RestoreGame(game_name(loop.class_key), target.game_version, by),
+        settings=change,
+        exclusion=_exclusion(tables, loop, target, by) if plays_otherwise else None,
+        resume=None if loop.state == ACTIVE else ControlLoop(loop.loop_id, "resume", by),
+        restored=changes.text_of(undone, versions)[:WHY_CHARS_MAX],
+    )
+
+
+def refusal(tables: Tables, command: RecoverLoop) -> Rejected | None:
+    """Return why the state machine would refuse the command now, or None."""
+    trial = recover_loop(tables, command, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
+    return trial if isinstance(trial, Rejected) else None
+
+
+def is_possible(tables: Tables, loop: LoopRecord, number: int) -> bool:
+    if tables.version < protection.PROTECTION_SINCE:
+        return False
+    command = plan(tables, loop, number, "")
+    return not isinstance(command, Rejected) and refusal(tables, command) is None
+
+
+def changed_since(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> str:
+    """Word how a loop's settings and code differ from those that trained a generation. Empty if they do not."""
+    undone = differences(tables, loop, _settings_of(tables, loop, target))
+    versions = _versions(tables, loop, target)
+    made = [one._replace(old=one.new, new=one.old) for one in undone]
+    return changes.text_of(made, None if versions is None else (versions[1], versions[0]))
+
+
+def _settings_of(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> dict[str, Any]:
+    then = changes.settings_before(loop, changes.changes_after(tables, target))
+    steering = {name: value for name, value in changes.given_settings(loop).items() if name in protection.STEERING}
+    return {name: value for name, value in then.items() if name not in protection.STEERING} | steering
+
+
+def _versions(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> tuple[int, int] | None:
+    """Return the game's current version and the one that trained the generation, if they differ."""
+    current = loops.game_version(tables, loop)
+    return None if target.game_version in (0, current) else (current, target.game_version)
+
+
+def _best_at(tables: Tables, target: GenerationRecord) -> int:
+    """Return the nearest ancestor that has been the best, if the target has not. Otherwise 0."""
+    config = tables.configs.get(target.key)
+    were_best = set() if config is None else {config.model, *config.former, *config.recalled}
+    line = protection.line_to(tables, target.key, target.number)
+    best = next((one for one in line if one.model in were_best), target)
+    return 0 if best is target else best.number
+
+
+def _change(tables: Tables, loop: LoopRecord, settings: Mapping[str, Any], by: str) -> ChangeLoop | None:
+    """Raises ArgumentError."""
+    if settings == changes.given_settings(loop):
+        return None
+    now, wanted = _as_fields(changes.given_settings(loop)), _as_fields(settings)
+    fields = unpacked_map(loop.changes)
+    fields |= {name: wanted.get(name) for name in sorted(now | wanted) if now.get(name) != wanted.get(name)}
+    config = changed(unpacked_map(loop.settings), fields)
+    Loop.of(config)
+    order = None if loop.order is None else order_of(tables, loop.loop_id, config)
+    return ChangeLoop(loop.loop_id, msgpack.packb(fields), loop.changes, order, by)
+
+
+def _as_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Gather the parameters under ``params``, as a loop's config has them."""
+    fields: dict[str, Any] = {}
+    for name, value in sorted(settings.items()):
+        if name.startswith(PARAMS_PREFIX):
+            fields.setdefault("params", {})[name.removeprefix(PARAMS_PREFIX)] = value
+        else:
+            fields[name] = value
+    return fields
+
+
+def _reaches_self_play(tables: Tables, loop: LoopRecord, difference: Difference) -> bool:
+    if not difference.name.startswith(PARAMS_PREFIX):
+        return difference.name == "simulations"
+    game = tables.games.get(game_name(loop.class_key))
+    used = None if game is None else unpacked_map(game.description).get("play_params")
+    return used is None or difference.name.removeprefix(PARAMS_PREFIX) in used
+
+
+def _exclusion(tables: Tables, loop: LoopRecord, target: GenerationRecord, by: str) -> ExcludeGames | None:
+    """Good models also play with bad code or settings: behind a gate, they play all of those games."""
+    if loop.key not in tables.datasets or source_of(tables, loop.key) != loop.key:
+        return None
+
+    def changes_self_play(change: RunChange) -> bool:
+        settings = changes.differences_in(change)
+        return change.versions is not None or any(_reaches_self_play(tables, loop, one) for one in settings)
+
+    first = next(filter(changes_self_play, changes.changes_after(tables, target)), None)
+    selection = Selection(generations=(0, target.number), since_wall_ms=(first or target).wall_ms)
+    return ExcludeGames(loop.key, selection, by, WHY_EXCLUDED)

@@ -1,0 +1,100 @@
+"""What a loop does by itself about a collapse, a plateau and its budget. Its owner chooses that in its settings."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.base.outcomes import format_dollars
+from ringraft.state.commands import Op, StopLoop
+from ringraft.state.model import Rejected
+from ringraft.state.records import ACTIVE, Check, LoopRecord, Recovery, StopCause
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations, loops, protection
+from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import game_name, loops_of
+from ringraft.training.controller import recovery
+from ringraft.training.history.loops import settings_of
+from ringraft.training.ratings.verdict import RECENT_MIN
+
+BY: Final = "on_collapse"
+"""Stands for the user in the records of an automatic rollback."""
+PLATEAU_GENERATIONS: Final = 3
+"""A plateau must last this long before it pauses a loop, because the verdict of a run that gains can waver."""
+BILLION: Final = 1_000_000_000
+
+
+def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
+    """Return the command with which an active loop protects itself, or None if it goes on as it is."""
+    settings = settings_of(loop)
+    if (fall := unanswered_fall(tables, loop)) is not None:
+        if settings["on_collapse"] == "pause":
+            return _stop(tables, loop, StopCause.COLLAPSE, "its models have collapsed")
+        return _go_back(tables, loop, fall, now_wall_ms)
+    if (why := why_over_budget(tables, loop, settings.get("budget"))) is not None:
+        return _stop(tables, loop, StopCause.BUDGET, why)
+    if settings.get("on_plateau") == "pause" and _has_lasting_plateau(tables, loop):
+        return _stop(tables, loop, StopCause.PLATEAU, "its models have stopped improving")
+    return None
+
+
+def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
+    """Return the fall that the loop is about to act on. A user who has resumed the loop accepts the fall."""
+    fall = protection.fall_of(tables, loop.key)
+    if fall is None or fall.loop_id != loop.loop_id or loop.state != ACTIVE:
+        return None
+    is_new = fall.generation > protection.stopped_at(loop, StopCause.COLLAPSE)
+    return fall if is_new and settings_of(loop).get("on_collapse") in ("pause", "rollback") else None
+
+
+def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
+    return tables.loop_usage[loop.loop_id].cost[0] / BILLION
+
+
+def why_over_budget(tables: Tables, loop: LoopRecord, budget: Any) -> str | None:
+    """``budget`` is from a loop's settings, which are unchecked if its first step was added by hand."""
+    spent = dollars_spent(tables, loop)
+    if not isinstance(budget, int | float) or spent < budget:
+        return None
+    return f"it has spent {format_dollars(spent)} of its budget of {format_dollars(budget)}"
+
+
+def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) -> Op:
+    def stop(reason: str) -> StopLoop:
+        return _stop(tables, loop, StopCause.COLLAPSE, f"its models have collapsed {reason}")
+
+    last = loop.recovery
+    if last is not None and protection.stopped_at(loop, StopCause.COLLAPSE) <= last.fall.generation:
+        return stop(f"again after it went back to generation {last.fall.strongest}")
+    command = recovery.plan(tables, loop, fall.strongest, BY)
+    if isinstance(command, Rejected):
+        return stop(f"and it cannot go back: {command.detail}")
+    if command.code is not None and (others := _others_with_code(tables, loop)):
+        return stop(f"and going back would also change the code of {others[0]}")
+    if (refusal := recovery.refusal(tables, command)) is not None:
+        return stop(f"and it cannot go back: {refusal.detail}")
+    return replace(command, recovery=Recovery(fall, now_wall_ms, command.restored))
+
+
+def _others_with_code(tables: Tables, loop: LoopRecord) -> list[str]:
+    """Return the game's other unfinished runs. A game has one current version for all of them."""
+    name = game_name(loop.class_key)
+    keys = {tables.loops[other].key for other in loops_of(tables, name)}
+    for campaign in tables.campaigns.values():
+        if not campaign.has_ended and game_name(campaign.order.class_key) == name:
+            keys.add(key_of(campaign.order))
+    return sorted(keys - {loop.key})
+
+
+def _has_lasting_plateau(tables: Tables, loop: LoopRecord) -> bool:
+    """A new or resumed loop gets as many generations as the verdict needs to change."""
+    strength, check = protection.strength_of(tables, loop.key), protection.check_of(tables, loop.key)
+    if strength is None or not strength.plateau_since or (check is not None and check.step):
+        return False
+    first = settings_of(loop).get("first_generation")
+    began = max(first if isinstance(first, int) else 1, protection.stopped_at(loop, StopCause.PLATEAU))
+    return generations.head(tables, loop.key) >= max(strength.plateau_since + PLATEAU_GENERATIONS, began + RECENT_MIN)
+
+
+def _stop(tables: Tables, loop: LoopRecord, cause: StopCause, why: str) -> StopLoop:
+    return StopLoop(loop.loop_id, loops.revision_of(tables, loop.key, loop), cause, why)

@@ -1,0 +1,277 @@
+"""A loop notices a collapse, keeps what it needs to go back, and stops: on a game whose strengths are known."""
+
+import hashlib
+import re
+from dataclasses import replace
+
+import pytest
+
+from ringraft.duties.duty import DutyContext
+from ringraft.duties.file_references import _kept_windows, _of_windows
+from ringraft.duties.strength import StrengthWatch
+from ringraft.games import manifest
+from ringraft.pools.demand import ready_shapes
+from ringraft.pools.waiting import campaign_shapes
+from ringraft.problems.strength import of_ratings, of_strength
+from ringraft.state import invariants
+from ringraft.state.commands import Configure
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Command
+from ringraft.state.training import generations, protection
+from ringraft.training.history.lines import Verdicts
+from ringraft.training.ratings.statistics import expected_score
+from tests.api.finishing import archive, control, ok
+from tests.api.training import test_rollback
+from tests.api.training.test_games import upload
+from tests.api.training.test_rollback import GAME, KEY, TOY
+from tests.breadth import sampled
+from tests.wording import Naming
+
+run, add = test_rollback.run, test_rollback.add
+KINDS = {"endless": {"endless": True}, "with an end": {"generations": 40}}
+SIZES = {"num_games": 100, "games_per_item": 100, "window_games": 200, "rating_share": 0.3}
+SUBMITTER = {"Authorization": "Bearer submitter"}
+TYPO = {"width": 100}
+
+
+class Toy:
+    """A worker whose trainings gain ``gain`` Elo, or lose 600 with the typing error or with version 2 of the code."""
+
+    def __init__(self, run):
+        self.run, self.gain, self.elos, self.told = run, 150, {"random": 0}, {}
+
+    async def start(self, kind="endless", **fields):
+        self.id = (await self.run.post("/loop/start", **TOY, **SIZES | KINDS[kind] | {"gate": False} | fields))["id"]
+
+    @property
+    def loop(self):
+        return self.run.tables.loops[self.id]
+
+    @property
+    def problems(self):
+        return {one.kind: one for one in of_strength(self.run.tables)}
+
+    @property
+    def rollbacks(self):
+        return [(one.left, one.to) for one in generations.ancestry_of(self.run.tables, KEY).rollbacks]
+
+    async def set(self, **fields):
+        return await self.run.post("/loop/set", id=self.id, **fields)
+
+    async def until(self, generation):
+        """Work until this generation is trained and no match is left, or until nothing is to do."""
+        node = self.run.api.node
+        while True:
+            await self.play_matches()
+            await archive(node)
+            context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
+            await StrengthWatch(context, node.archive, node.results).run()
+            await self.play_matches()
+            if generations.newest(self.run.tables, KEY) >= generation or not await self.work("training", "selfplay"):
+                break
+        machine = node.replica.machine
+        invariants.check(machine)
+        assert StateMachine.restore(list(machine.snapshot())).digest() == machine.digest()
+
+    async def play_matches(self):
+        while await self.work("evaluation"):
+            pass
+
+    async def work(self, *work_types):
+        await control(self.run.api.node)
+        self.told |= {one.keys[-1]: one.kind for one in self.problems.values()}
+        item = (await self.run.post("/work/claim", node_id="w1", work_types=work_types))["work"]
+        if item is not None:
+            self.run.api.node.clock.advance_ms(1000)
+            await self.run.post("/work/complete", **await self.report(item))
+        return item
+
+    async def report(self, item):
+        report, config = await self.run.report(item), item["config"]
+        if item["work_type"] == "training":
+            state = self.run.tables.datasets[KEY].state
+            is_broken = config.get("params") == TYPO or item["game"]["version"] == 2
+            before = self.elos.get(state[0].hex() if state else config.get("model"), 0)
+            model = hashlib.sha256(b"%d" % len(self.elos)).hexdigest()
+            self.elos[model] = before + (-600 if is_broken else self.gain)
+            report["result"] = {"model": model}
+            report["trainer_state"] = report["trainer_state"] and {"files": [model], "bytes": 1}
+        elif item["work_type"] == "evaluation":
+            chance = expected_score(self.elos[config["candidate"]] - self.elos[config["opponent"]])
+            wins = round(chance * config["num_games"])
+            report["result"] = {"wins": wins, "draws": 0, "losses": config["num_games"] - wins}
+        return report
+
+    async def collapse(self, after=4):
+        """Make the typing error, and work until its first model has played. Return the last good generation."""
+        await self.until(after)
+        await self.set(params=TYPO)
+        good = after + (self.loop.order is None)  # Its next training is in the queue already.
+        await self.until(good + 1)
+        return good
+
+    async def verdict(self):
+        await archive(self.run.api.node)
+        return (await self.run.get("/training/progress?config=toy"))["verdict"]
+
+    def wants_machines(self):
+        return bool(list(ready_shapes(self.run.tables)) or campaign_shapes(self.run.tables))
+
+
+@pytest.fixture
+def toy(run):
+    return Toy(run)
+
+
+@pytest.mark.parametrize("run", sampled(["state", "model"], usual=["state"]), indirect=True)
+@pytest.mark.parametrize("gate", [False, True])
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_typing_error_is_undone_and_told_once_and_a_second_fall_pauses(run, toy, kind, gate):
+    await toy.start(kind, gate=gate, on_collapse="rollback")
+    good = await toy.collapse()
+    assert toy.rollbacks == [(good + 1, good)] and toy.loop.state == "ACTIVE"
+    assert toy.problems["rolled_back"].cause == Naming(f"to generation {good}", "params.width from 100 to 1")
+    assert all(rule.selection.generations[0] > good for rule in run.tables.exclusions[KEY].rules)
+    await toy.until(good + 3)
+    assert toy.elos[run.tables.configs[KEY].model.hex()] == toy.elos[run.model(good)] + 2 * toy.gain
+    assert (await toy.verdict())["answer"] == "Yes" and list(toy.told.values()) == ["rolled_back"]
+    good = await toy.collapse(good + 3)
+    assert toy.loop.state == "PAUSED" and len(toy.rollbacks) == 1 and not toy.wants_machines()
+    assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming("again")
+    assert toy.problems["models_collapsed"].fix.endswith(f"ringraft loop recover {toy.id} --to {good}")
+    await run.post("/loop/recover", id=toy.id, to=good)
+    await toy.until(good + 2)
+    assert toy.elos[run.model(good + 2)] == toy.elos[run.model(good)] + toy.gain
+    assert (toy.problems, toy.loop.why) == ({}, "")
+
+
+async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(run, toy):
+    node = run.api.node
+    node.cluster.append(Command(Configure(replace(run.tables.limits, kept_states_max=4))))
+    await toy.start()
+    await toy.until(2)
+    await toy.set(judge_games=50)
+    await toy.until(5)
+    window = {file for one in _of_windows(run.tables, KEY, ()) if one.by.startswith("the") for file in one.files}
+    toy.gain = -300
+    await toy.until(6)
+    assert toy.problems["models_collapsed"].cause == Naming("generation 6", "generation 5")
+    assert (await toy.verdict())["answer"] == "No"
+    assert await of_ratings(run.tables, Verdicts(node.archive, node.results)) == []
+    toy.gain = 0
+    await toy.until(11)
+    assert generations.kept(run.tables, KEY) == [2, 5, 10, 11] and list(toy.told.values()) == ["models_collapsed"]
+    node.cluster.append(Command(Configure(replace(run.tables.limits, training_window=1))))
+    kept = _of_windows(run.tables, KEY, list(_kept_windows(run.tables, KEY)))
+    assert window and window <= {file for one in kept for file in one.files}
+    assert window.isdisjoint(file for one in _of_windows(run.tables, KEY, ()) for file in one.files)
+    assert (await run.post("/loop/recover", id=toy.id))["generation"] == 5 and toy.problems == {}
+
+
+async def test_a_resumed_loop_is_not_paused_for_the_same_fall_which_ends_when_it_catches_up(run, toy):
+    await toy.start(on_collapse="pause")
+    await toy.collapse()
+    assert toy.loop.state == "PAUSED" and toy.problems["models_collapsed"].cause == Naming("width from 1 to 100")
+    await toy.set(params={"width": 1})
+    await run.post("/loop/resume", id=toy.id)
+    await toy.until(9)
+    assert (toy.loop.state, toy.problems, toy.rollbacks) == ("ACTIVE", {}, [])
+    assert list(toy.told.values()) == ["models_collapsed"]
+
+
+async def test_a_dip_is_checked_and_is_no_collapse(run, toy):
+    await toy.start(on_collapse="rollback")
+    await toy.until(4)
+    toy.gain = -100
+    await toy.until(5)
+    await run.post("/elo/result", **TOY, candidate=run.model(5), opponent=run.model(4), wins=0, losses=40)
+    await toy.until(5)
+    check = protection.check_of(run.tables, KEY)
+    assert (check.generation, check.step, toy.told, toy.rollbacks) == (5, "", {}, [])
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_bad_code_is_taken_back_with_its_games_unless_another_run_has_it_too(run, toy, add, is_shared):
+    await toy.start(gate=True, on_collapse="rollback")
+    await toy.until(4)
+    if is_shared:
+        await run.post("/loop/pause", id=(await run.post("/loop/start", **TOY, name="other", endless=True))["id"])
+    await add("broken")
+    late = (await run.post("/work/claim", node_id="w2", work_types=["selfplay"]))["work"]
+    await toy.until(5)
+    if is_shared:
+        assert toy.loop.why == Naming(f"{KEY}:other") and run.tables.games["toy"].version == 2
+        assert (await run.post("/loop/recover", id=toy.id))["warnings"] == [Naming("version 1")]
+    assert (await run.api.post("/work/complete", await run.report(late)))[0] != 200
+    await toy.until(6)
+    games = (await run.get("/datasets/toy/items"))["items"]
+    assert [one["version"] for one in games] == [1] * 5 and (await run.get("/datasets/toy"))["excluded"]["games"] == 100
+    assert toy.elos[run.model(6)] == toy.elos[run.model(4)] + toy.gain
+
+
+@pytest.mark.parametrize(("kind", "gate"), [("endless", False), ("with an end", True)])
+async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, toy, kind, gate):
+    toy.gain = 0
+    await toy.start(kind, gate=gate, on_plateau="pause")
+    await toy.until(25)
+    paused_at = generations.newest(run.tables, KEY)
+    assert toy.loop.state == "PAUSED" and paused_at > 10 and not toy.wants_machines()
+    assert toy.problems["not_improving"].fix.endswith(f"ringraft loop resume {toy.id}")
+    await run.post("/loop/resume", id=toy.id)
+    await toy.until(paused_at + 2)
+    assert toy.loop.state == "ACTIVE"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_spent_budget_pauses_until_it_is_raised(run, toy, kind):
+    await toy.start(kind)
+    assert (await toy.set(budget=0.25))["warnings"][-1] == Naming("budget", "cost_per_hour")
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
+    await toy.until(9)
+    status = await run.get(f"/loop/status?id={toy.id}")
+    assert (status["state"], status["dollars"], toy.wants_machines()) == ("paused", 0.3, False)
+    assert (await run.api.post("/loop/resume", {"id": toy.id}))[1]["detail"] == Naming("$0.30", "$0.25")
+    await toy.set(budget=0.28)
+    assert toy.loop.state == "PAUSED"
+    await toy.set(budget=int(re.search(rf"loop set {toy.id} budget=(\d+)$", toy.problems["loop_budget_spent"].fix)[1]))
+    await control(run.api.node)
+    assert (toy.loop.state, toy.problems, toy.wants_machines()) == ("ACTIVE", {}, True)
+    await run.post("/loop/pause", id=toy.id)
+    await toy.set(budget=None)
+    assert toy.loop.state == "PAUSED", "only the budget's own pause ends"
+
+
+async def test_a_games_defaults_fill_a_request_and_give_way_to_it(run, tmp_path_factory):
+    async def started(**fields):
+        status = await run.get(f"/loop/status?id={(await run.post('/loop/start', **TOY, **fields))['id']}")
+        return status["endless"], status["settings"]
+
+    request = TOY | {"name": "s", "on_collapse": "rollback"}
+    assert (await run.api.post("/loop/start", request, headers=SUBMITTER))[0] == 403
+    section = "loop: {endless: yes, window_games: 1e3, lead_games: 800, on_collapse: rollback}"
+    text = GAME % "state" + section
+    await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp("own"), text=text)))
+    assert (await run.api.post("/loop/start", request, headers=SUBMITTER))[0] == 200
+    assert await started() == (True, {"window_games": 1000, "lead_games": 800, "on_collapse": "rollback"})
+    own = {"generations": 2, "window": 5, "num_games": 900, "on_collapse": "warn"}
+    assert await started(name="b", **own) == (False, own | {"lead_games": 900})
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, version="0.4.0",
+                   games={"selfplay": []})  # fmt: skip
+    assert (await run.post("/work/claim", node_id="w1", work_types=["selfplay"]))["work"] is None
+
+
+@pytest.mark.parametrize(
+    ("section", "named"),
+    [
+        ("{on_collapse: roll-back}", ("loop.on_collapse", "did you mean 'rollback'")),
+        ("{on_plateau: rollback}", ("loop.on_plateau", "warn, pause")),
+        ("{budget: $50}", ("loop.budget", "a number")),
+        ("{name: main}", ("loop.name", "loop start")),
+        ("{epochs: 3}", ("loop.epochs", "params")),
+        ("{num_games: 400, lead_games: 100}", ("loop.lead_games", "400")),
+    ],
+)
+def test_a_wrong_default_is_refused_with_the_game(section, named):
+    with pytest.raises(manifest.ManifestError) as refusal:
+        manifest.parse(f"{GAME % 'state'}loop: {section}".encode())
+    assert str(refusal.value) == Naming(*named)
