@@ -42,6 +42,7 @@ VERBS = frozenset(
         "claim",
         "start",
         "renew",
+        "reclaim",
         "complete",
         "complete_batch",
         "fail",

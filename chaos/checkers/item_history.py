@@ -23,6 +23,7 @@ INFORMATIVE_CODES = frozenset({"not_found", "stale_token", "already_final", "wro
 
 DONE_ANSWERS = {
     "start": frozenset({"running"}),
+    "reclaim": frozenset({"reclaimed"}),
     "release": frozenset({"released"}),
     "complete": frozenset({"completed"}),
     "cancel": frozenset({"cancelled"}),

@@ -58,6 +58,8 @@ class ItemState(NamedTuple):
     """The accepted completion's result, as canonical JSON."""
     key: str | None = None
     """The idempotency key of the add."""
+    was_free: bool = False
+    """The newest lease was started, and then lost without using an attempt."""
 
     @property
     def is_stored(self) -> bool:
@@ -117,6 +119,7 @@ def spontaneous_steps(current: ItemState, spec: Spec, may_be_granted: bool) -> I
                 token=UNSEEN_TOKEN,
                 lease_outcome="",
                 was_started=False,
+                was_free=False,
             )
     elif current.state in LEASED:
         yield from _after_lease_end(current, spec)
@@ -137,7 +140,8 @@ def _after_lease_end(current: ItemState, spec: Spec) -> Iterator[ItemState]:
     if spec.has_timeout:
         lease_outcomes.append("timeout")
     if spec.may_get_back:
-        yield from (current._replace(state="PENDING", lease_outcome=one, was_started=False) for one in lease_outcomes)
+        free = current._replace(state="PENDING", was_started=False, was_free=True)
+        yield from (free._replace(lease_outcome=one) for one in lease_outcomes)
     yield from (_after_attempt(current, spec, lease_outcome) for lease_outcome in lease_outcomes)
 
 
@@ -222,7 +226,12 @@ def _grant(current: ItemState, event: Event) -> Iterator[Step]:
     if current.state == "PENDING" and event.token > max(current.floor, current.token):
         yield (
             current._replace(
-                state="ASSIGNED", floor=event.token, token=event.token, lease_outcome="", was_started=False
+                state="ASSIGNED",
+                floor=event.token,
+                token=event.token,
+                lease_outcome="",
+                was_started=False,
+                was_free=False,
             ),
             "granted",
         )
@@ -285,6 +294,8 @@ def _by_token(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
     for same in _same_token(current, event.token):
         if same.token:
             yield _WITH_TOKEN[event.verb](same, event, spec)
+            if event.verb == "reclaim" and same.state == "PENDING" and same.lease_outcome == "expired":
+                yield _reclaimed(same), "reclaimed"
             if spec.may_get_back and event.verb == "fail" and not event.is_last and _may_finish(same):
                 yield _fail(same._replace(attempt=same.attempt - 1), event, spec)
 
@@ -297,6 +308,19 @@ def _start(current: ItemState, event: Event, spec: Spec) -> Step:
 
 def _renew(current: ItemState, event: Event, spec: Spec) -> Step:
     return current, "ok" if current.state in LEASED else "wrong_state"
+
+
+def _reclaim(current: ItemState, event: Event, spec: Spec) -> Step:
+    """An expired lease may be refused too, for reasons outside the item, such as its node's resources."""
+    return current, "reclaimed" if current.state in LEASED else "wrong_state"
+
+
+def _reclaimed(expired: ItemState) -> ItemState:
+    state = "RUNNING" if expired.was_started or expired.was_free else "ASSIGNED"
+    attempt = max(0, expired.attempt - expired.was_started)
+    return expired._replace(
+        state=state, attempt=attempt, lease_outcome="", was_started=state == "RUNNING", was_free=False
+    )
 
 
 def _release(current: ItemState, event: Event, spec: Spec) -> Step:
@@ -337,6 +361,7 @@ def _hold(current: ItemState, event: Event, spec: Spec) -> Step:
 _WITH_TOKEN = {
     "start": _start,
     "renew": _renew,
+    "reclaim": _reclaim,
     "release": _release,
     "complete": _complete,
     "fail": _fail,

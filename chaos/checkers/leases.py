@@ -83,6 +83,8 @@ class _LeaseIndex:
                 field = "group" if op.args.get("work_id") is None else "work_id"
                 last_s = inf if op.ending is Ending.UNKNOWN or op.returned_s is None else op.returned_s
                 self._cancels.setdefault((field, op.args[field].lower()), []).append((op.invoked_s, last_s))
+            elif op.verb == "reclaim" and op.is_done:
+                self._renewed.setdefault((op.args["work_id"].lower(), op.args["token"]), []).append(op.invoked_s)
             elif op.verb == "renew" and op.is_done and op.answer is not None:
                 for ref, renewal in zip(op.args["leases"], op.answer["leases"], strict=True):
                     if renewal["ok"]:

@@ -219,17 +219,25 @@ class Worker(Client):
         work_s = 0.01 if is_draining else rng.expovariate(1 / self._work_s)
         if rng.random() < self.world.plan.zombies and not is_draining:
             await asyncio.sleep(lease_s * rng.uniform(1.0, 2.5))
+            if await self._reclaim(lease):
+                await asyncio.sleep(lease_s * rng.uniform(0.0, 1.2))
         elif work_s > lease_s / 2:
             while work_s > 0 and self.world.is_submitting:
                 await asyncio.sleep(min(work_s, lease_s / 3))
                 work_s -= lease_s / 3
                 answer = await self.call("renew", {"node_id": self._name, "leases": [lease]})
                 if answer.ending is Ending.DONE and answer.body is not None and not answer.body["leases"][0]["ok"]:
-                    if rng.random() < 0.7:
+                    if not await self._reclaim(lease) and rng.random() < 0.7:
                         return
         else:
             await asyncio.sleep(work_s)
         await self._report(lease, is_draining)
+
+    async def _reclaim(self, lease: dict[str, Any]) -> bool:
+        """Workers ask for a lost lease in a third of the runs. In the others they act like those of older releases."""
+        if self.world.plan.seed % 3 != 2:
+            return False
+        return (await self.call("reclaim", lease)).ending is Ending.DONE
 
     async def _report(self, lease: dict[str, Any], is_draining: bool) -> None:
         rng = self.rng
@@ -254,7 +262,8 @@ class Worker(Client):
             await self.call("complete", {**lease, "result": {"n": rng.randrange(1000)}})
 
     async def _maybe_complete_anyway(self, lease: dict[str, Any]) -> None:
-        """Sometimes submit a result after giving the item up."""
+        """Sometimes ask for the lease again, or submit a result, after giving the item up."""
+        await self._reclaim(lease)
         if self.rng.random() < 0.3:
             await self.call("complete", {**lease, "result": {"n": self.rng.randrange(1000)}})
 

@@ -6,8 +6,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from chaos.sim.lock_monitor import LockMonitor
-from ringraft.state.commands import Add, AddBatch, Begin, Claim, Configure, Renew
+from ringraft.state.commands import Add, AddBatch, Begin, Claim, Configure, Reclaim, Renew
 from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
+
+ENDING_EVENTS = ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED")
+LEASE_EVENTS = (*ENDING_EVENTS, "WORK_CLAIMED", "WORK_RECLAIMED", "WORK_EXPIRED", "WORK_COMPLETED")
 
 
 @dataclass(slots=True)
@@ -18,6 +21,8 @@ class TrackedItem:
     lease_ms: int = 0
     until_ms: int | None = None
     """The log time at which the lease expires; None without a lease."""
+    has_expired: bool = False
+    """Whether the last thing that happened to the item was the expiry of its lease."""
     is_completed: bool = False
     copy: TrackedItem | None = None
     """The lease of its copy, while that may still complete it."""
@@ -47,6 +52,7 @@ class QueueMonitor:
         """Check an entry when the first node applies it."""
         self._check_epoch(entry, applied, log_ms)
         lease_ms: dict[str, int] = {}
+        reclaimed: set[str] = set()
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
             if not isinstance(outcome, Done):
                 continue
@@ -55,11 +61,16 @@ class QueueMonitor:
                 wanted_ms = op.lease_ms if op.lease_ms is not None else self._limits.lease_default_ms
                 lease_ms.update((work_id.lower(), wanted_ms) for work_id in outcome.value["claimed"])
             elif isinstance(op, Renew):
-                self._renewed(outcome, log_ms)
+                self._renewed(outcome, log_ms, reclaimed)
+            elif isinstance(op, Reclaim):
+                reclaimed.add(op.work_id.lower())
             elif isinstance(op, Configure):
                 self._limits = op.limits
         for event in applied.events:
             self._check_event(event, lease_ms, log_ms)
+        for work_id in reclaimed:
+            if (item := self._items.get(work_id)) is not None and item.until_ms is not None:
+                item.until_ms = log_ms + item.lease_ms
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
             if isinstance(outcome, Done):
                 self._locks.answered(command, outcome, log_ms)
@@ -108,8 +119,11 @@ class QueueMonitor:
             )
         self._keys[key] = {work_id: self._items[work_id] for work_id in work_ids}
 
-    def _renewed(self, outcome: Done, log_ms: int) -> None:
+    def _renewed(self, outcome: Done, log_ms: int, reclaimed: set[str]) -> None:
+        """The leases that earlier commands of the entry have ``reclaimed`` are checked with its events."""
         for lease in outcome.value["leases"]:
+            if lease["work_id"].lower() in reclaimed:
+                continue
             item = self._items.get(lease["work_id"].lower())
             if lease["ok"] and not lease["cancel"]:
                 if item is None or item.until_ms is None:
@@ -144,10 +158,18 @@ class QueueMonitor:
         if item is None:
             self._violate("ghost", f"entry {event.index} reports {kind} for item {name}, which does not exist")
             return
+        self._check_change(item, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
+        if kind in LEASE_EVENTS:
+            item.has_expired = kind == "WORK_EXPIRED"
+
+    def _check_change(self, item: TrackedItem, event: Event, lease_ms: int, log_ms: int) -> None:
+        kind, name = event.type, event.data["work_id"]
         if kind == "WORK_CLAIMED":
-            self._claimed(item, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
+            self._claimed(item, event, lease_ms, log_ms)
+        elif kind == "WORK_RECLAIMED":
+            self._reclaimed(item, event, log_ms)
         elif kind == "WORK_COPIED":
-            self._copied(item, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
+            self._copied(item, event, lease_ms, log_ms)
         elif kind == "WORK_COMPLETED":
             self._completed(item, event)
         elif kind == "WORK_EXPIRED":
@@ -157,13 +179,13 @@ class QueueMonitor:
                     f"the lease on {name} expired at log time {log_ms} but was valid until {item.until_ms}",
                 )
             item.until_ms = None
-        elif kind in ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED"):
+        elif kind in ENDING_EVENTS:
             item.until_ms = None
         elif kind == "WORK_RETRIED":
             if item.is_completed:
                 self._violate("completed_undone", f"item {name} was completed and then retried in entry {event.index}")
         elif kind == "WORK_RETIRED":
-            del self._items[work_id]
+            del self._items[name.lower()]
 
     def _claimed(self, item: TrackedItem, event: Event, lease_ms: int, log_ms: int) -> None:
         name, token = event.data["work_id"], event.data["token"]
@@ -186,6 +208,12 @@ class QueueMonitor:
             item.lease_ms = item.copy.lease_ms
             item.until_ms = item.copy.until_ms
             item.copy = None
+
+    def _reclaimed(self, item: TrackedItem, event: Event, log_ms: int) -> None:
+        name, token = event.data["work_id"], event.data["token"]
+        if token != item.token or not item.has_expired or item.copy is not None:
+            self._violate("stale_reclaim", f"{name} was reclaimed with token {token}, whose lease has not just expired")
+        item.until_ms = log_ms + item.lease_ms
 
     def _copied(self, item: TrackedItem, event: Event, lease_ms: int, log_ms: int) -> None:
         name, token = event.data["work_id"], event.data["token"]

@@ -42,6 +42,8 @@ class Zombie(Caller):
                 await self._renew_late(*held[0])
             if held:
                 await self.context.sleep(LEASE_S * self.rng.uniform(*SLEEP_LEASES))
+            if held and self.rng.random() < 0.3:
+                await self._reclaim(*held[0])
             for work_id, token in held:
                 await self._submit_late(work_id, token)
 
@@ -51,6 +53,12 @@ class Zombie(Caller):
         op = await self.once("renew", {"node_id": self.name, "leases": [{"work_id": work_id, "token": token}]})
         if op.is_done and op.answer is not None and op.answer["leases"][0]["ok"]:
             self.context.count("late renewal taken")
+
+    async def _reclaim(self, work_id: str, token: int) -> None:
+        """Ask for a new lease after the stall, and use most of it if it is granted."""
+        op = await self.once("reclaim", {"work_id": work_id, "token": token})
+        if op.is_done:
+            await self.context.sleep(LEASE_S * RENEW_AT)
 
     async def _submit_late(self, work_id: str, token: int) -> None:
         body = {"work_id": work_id, "token": token, "result": {"by": f"{self.name} late"}}

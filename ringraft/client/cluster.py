@@ -59,7 +59,7 @@ FOUNDING_HEADER: Final = "X-Ringraft-Founding"
 
 A node with other ids refuses the request.
 """
-BY_TOKEN: Final = frozenset({"/work/start", "/work/complete", "/work/fail", "/work/release"})
+BY_TOKEN: Final = frozenset({"/work/start", "/work/reclaim", "/work/complete", "/work/fail", "/work/release"})
 """The paths of writes that their fencing token makes idempotent, unless the item was leased again in the meantime."""
 KEYED_PATHS: Final = ("/work/", "/nodes/", "/lease/")
 """Path prefixes of the writes that are safe to retry.

@@ -158,6 +158,10 @@ class Started(TypedDict):
     status: Literal["running"]
 
 
+class Reclaimed(TypedDict):
+    status: Literal["reclaimed"]
+
+
 class Renewal(TypedDict):
     work_id: str
     ok: bool

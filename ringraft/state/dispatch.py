@@ -34,6 +34,7 @@ from ringraft.state.queue.decide import (
     lock,
     node_limit,
     quarantine,
+    reclaim,
     share,
     time,
     unarchive,
@@ -63,7 +64,8 @@ from ringraft.state.training.decide import (
 Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 
 _MODULES = (
-    *(add, cancel, checkpoint, claim, control, copies, finish, lock, node_limit, quarantine, share, time, unarchive),
+    *(add, cancel, checkpoint, claim, control, copies, finish, lock, node_limit, quarantine, reclaim),
+    *(share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(controller, protection, pool, schedule, notice, traffic, volume),

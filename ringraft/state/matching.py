@@ -247,14 +247,19 @@ class Load:
 
     __hash__ = None  # type: ignore[assignment]
 
-    def leaves_room(self, requirements: bytes, capabilities: bytes, version: int) -> bool:
-        """Whether an item that the idle node could run also fits beside its current leases."""
+    def leaves_room(self, requirements: bytes, capabilities: bytes, version: int, runs_on: int | None = None) -> bool:
+        """Whether an item that the idle node could run also fits beside its current leases.
+
+        An item that already ``runs_on`` a shared GPU cannot move to another.
+        """
         need, (cpus, memory) = need_of(requirements), _offered(capabilities)
         if (need.cpus and self.cpus + need.cpus > cpus) or (need.memory and self.memory + need.memory > memory):
             return False
         if not need.gpus or not (self.gpus or self.shared):
             return True
-        if need.fraction and self.shared_gpu_for(requirements, capabilities, version) is not None:
+        if runs_on is not None and runs_on in self.shared:
+            return self._left_of(runs_on) >= need.fraction
+        if need.fraction and runs_on is None and self.shared_gpu_for(requirements, capabilities, version) is not None:
             return True
         own = _gpus_for(requirements, capabilities, version)
         free = own.bit_count()
@@ -263,12 +268,15 @@ class Load:
         free -= sum(1 for sharers in self.shared.values() if own & _gpus_for_all(sharers, capabilities, version))
         return free >= need.gpus
 
+    def _left_of(self, shared_gpu: int) -> int:
+        return WHOLE_GPU - sum(need_of(other).fraction * leases for other, leases in self.shared[shared_gpu].items())
+
     def shared_gpu_for(self, requirements: bytes, capabilities: bytes, version: int) -> int | None:
         """The fullest shared GPU that has room for a fraction, the oldest among equals; None when there is none."""
         own, fraction = _gpus_for(requirements, capabilities, version), need_of(requirements).fraction
         found = []
         for shared_gpu, sharers in self.shared.items():
-            left = WHOLE_GPU - fraction - sum(need_of(other).fraction * leases for other, leases in sharers.items())
+            left = self._left_of(shared_gpu) - fraction
             if left < 0:
                 continue
             # The worker chose the card, so every card that it may have chosen must suit the new item.

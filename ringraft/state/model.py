@@ -170,6 +170,9 @@ TOKENS_PER_ENTRY = 4096
 
 ATTEMPTS_DEFAULT = 3
 
+HELD_ITEMS_MAX = 256
+"""The most items that a claim names as still running on its node."""
+
 WAITING_CHARS_MAX = 500
 """The longest reason why a worker cannot go on with an item."""
 

@@ -115,6 +115,8 @@ class RandomProgram:
             token -= rng.choice([1, 4096, 8192])
         args: dict[str, Any] = {"work_id": name, "token": token}
         verb = rng.choice(["start", "start", "renew", "complete", "complete", "fail", "release", "complete_batch"])
+        if verb == "start" and item is not None and not item.is_leased and self._number % 2:
+            verb = "reclaim"
         if verb == "complete":
             args["result"] = {"by": self._number}
             if rng.random() < 0.2:
@@ -211,4 +213,4 @@ def command_of(verb: str, args: dict[str, Any]) -> Any:
     if verb in ("cancel", "retry"):
         kind = ops.Cancel if verb == "cancel" else ops.Retry
         return kind(args.get("work_id"), args.get("group"))
-    return {"start": ops.Start, "release": ops.Release}[verb](args["work_id"], args["token"])
+    return {"start": ops.Start, "reclaim": ops.Reclaim, "release": ops.Release}[verb](args["work_id"], args["token"])

@@ -104,3 +104,22 @@ def test_a_copy_excuses_no_third_run_and_no_late_result(events: list[tuple[str, 
         event = Event(0, 0, kind, 0, {"work_id": "a", "token": token})
         monitor.check_entry(Entry(0, 0, Epoch(1, 1), ()), Applied((), (event,)), 0)
     assert broken == [rule]
+
+
+@pytest.mark.parametrize(
+    ("events", "rules"),
+    [
+        ([("WORK_RECLAIMED", 1), ("WORK_COMPLETED", 1)], []),
+        ([("WORK_RECLAIMED", 1), ("WORK_CLAIMED", 2)], ["lease_overlap"]),
+        ([("WORK_CLAIMED", 2), ("WORK_RECLAIMED", 1)], ["stale_reclaim"]),
+        ([("WORK_CLAIMED", 2), ("WORK_RELEASED", 2), ("WORK_RECLAIMED", 2)], ["stale_reclaim"]),
+        ([("WORK_FAILED", 1), ("WORK_RETRIED", 1), ("WORK_RECLAIMED", 1)], ["stale_reclaim"]),
+    ],
+)
+def test_only_a_lease_that_has_just_expired_may_be_reclaimed(events: list[tuple[str, int]], rules: list[str]) -> None:
+    broken: list[str] = []
+    monitor = QueueMonitor(lambda name, _: broken.append(name))
+    for position, (kind, token) in enumerate([("WORK_ADDED", 0), ("WORK_CLAIMED", 1), ("WORK_EXPIRED", 1), *events]):
+        event = Event(0, 0, kind, 0, {"work_id": "a", "token": token})
+        monitor.check_entry(Entry(0, 0, Epoch(1, 1), ()), Applied((), (event,)), 0 if position < 2 else 60_000)
+    assert broken == rules

@@ -200,7 +200,9 @@ def matches(requirements: bytes, capabilities: dict[str, Any]) -> bool:
     return len(fitting) >= (gpu.get("count") or 1)
 
 
-def has_left(requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any]) -> bool:
+def has_left(
+    requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any], on_gpu: int | None = None
+) -> bool:
     """Whether an item that the idle node could run fits beside its current items, on whichever GPUs those run."""
     if not requirements:
         return True
@@ -212,7 +214,9 @@ def has_left(requirements: bytes, held: Sequence[Item], capabilities: dict[str, 
             return False
     if wanted.get("gpu") is None:
         return True
-    if fraction_of(requirements) and shared_gpu_for(requirements, held, capabilities) is not None:
+    if on_gpu in sharers(held):
+        return sum(map(fraction_of, [requirements, *sharers(held)[on_gpu]])) <= 1
+    if on_gpu is None and fraction_of(requirements) and shared_gpu_for(requirements, held, capabilities) is not None:
         return True
     own = gpus_for([requirements], capabilities)
     users = [[item.new.requirements] for item in held if not fraction_of(item.new.requirements)]
@@ -349,6 +353,8 @@ class NaiveQueue:
                 return self._claim(op, seen)
             case ops.Start():
                 return self._start(op)
+            case ops.Reclaim():
+                return self._reclaim(op)
             case ops.Renew():
                 return self._renew_all(op)
             case ops.Record():
@@ -782,7 +788,7 @@ class NaiveQueue:
         packed = op.capabilities if op.capabilities is not None else node.capabilities if node else b""
         return msgpack.unpackb(packed) if packed else {}
 
-    def claimable(self, op: ops.Claim) -> list[Item]:
+    def claimable(self, op: ops.Claim, on_gpu: int | None = None) -> list[Item]:
         """The ready items that this claim could get, in any order."""
         capabilities = self.capabilities_of(op)
         return [
@@ -793,7 +799,7 @@ class NaiveQueue:
             and not self.has_more_than(item.submitter, "leases", 1)
             and may_have(item, op.node_id, op.work_types)
             and matches(item.new.requirements, capabilities)
-            and has_left(item.new.requirements, self.held_by(op.node_id), capabilities)
+            and has_left(item.new.requirements, self.held_by(op.node_id), capabilities, on_gpu)
         ]
 
     def held_by(self, node_id: str) -> list[Item]:
@@ -965,6 +971,9 @@ class NaiveQueue:
     # -- granting ----------------------------------------------------------------------------------------------
 
     def _claim(self, op: ops.Claim, seen: Outcome) -> Done:
+        for item in (self.items[name] for name in lower(op.held) if name in self.items):
+            if item.state is WorkState.PENDING and is_held_by(item, op.node_id) and item.grant.ended == "expired":
+                raise Refused("conflict")
         named = seen.value["claimed"] if isinstance(seen, Done) else []
         lease_ms = op.lease_ms if op.lease_ms is not None else self.limits.lease_default_ms
         claimed, tokens = [], []
@@ -1031,6 +1040,29 @@ class NaiveQueue:
         if item.new.timeout_ms is not None:
             grant.timeout_log_ms = self.log_ms + item.new.timeout_ms
         return Done({"status": "running"})
+
+    def _reclaim(self, op: ops.Reclaim) -> Done:
+        item, grant = self._held("reclaim", op.work_id, op.token, op.holder)
+        if item.new.gang_size:
+            raise Refused("wrong_state")
+        if not item.is_leased:
+            timeout_log_ms = None
+            if grant.is_spent and item.new.timeout_ms is not None:
+                timeout_log_ms = item.started_log_ms + item.new.timeout_ms
+            is_late = timeout_log_ms is not None and timeout_log_ms <= self.log_ms
+            if grant.ended != "expired" or is_late or not self._fits_again(item, grant):
+                raise Refused("wrong_state")
+            item.state = WorkState.RUNNING if grant.is_spent else WorkState.ASSIGNED
+            item.ready, item.attempt, item.history = False, item.attempt - grant.is_spent, item.history[:-1]
+            grant.ended, grant.is_spent, grant.timeout_log_ms = None, False, timeout_log_ms
+        grant.expires_log_ms = self.log_ms + grant.lease_ms
+        grant.expires_wall_ms = self.wall_ms + grant.lease_ms
+        return Done({"status": "reclaimed"})
+
+    def _fits_again(self, item: Item, grant: Grant) -> bool:
+        """Whether its node could claim the item, and run it on the GPU that it had."""
+        claim = ops.Claim(grant.node_id, None, 1, None, None)
+        return self.room(claim) > 0 and any(one is item for one in self.claimable(claim, grant.shared_gpu))
 
     def _renew_all(self, op: ops.Renew) -> Done:
         leases = [self._renew(op.node_id, ref.work_id, ref) for ref in op.leases]

@@ -35,7 +35,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
-from ringraft.state.model import AVOIDED_NODES_MAX, GANG_SIZE_MAX, WAITING_CHARS_MAX, Limits, WindowSize
+from ringraft.state.model import AVOIDED_NODES_MAX, GANG_SIZE_MAX, HELD_ITEMS_MAX, WAITING_CHARS_MAX, Limits, WindowSize
 from ringraft.state.queue.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.training.decide.dataset import STATE_FILES_MAX
@@ -242,6 +242,10 @@ def bodies(limits: Limits) -> dict[str, Object]:
                     Nullable(Map(TIMEOUT_S, PACES_MAX, NAME)),
                     "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
                 ),
+                "held": Field(
+                    Nullable(Array(ID, HELD_ITEMS_MAX)),
+                    "The items that the node still runs. If such a lease has expired, the claim is a `conflict`.",
+                ),
             }
         ),
         "start": _by_token(),
@@ -251,6 +255,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
                 "leases": Field(Array(Object(renewal), limits.node_leases_max), required=True),
             }
         ),
+        "reclaim": _by_token(has_exited=exited),
         "complete": Object(completion),
         "complete_batch": Object(
             {"items": Field(Array(Object(completion), limits.batch_items_max, 1), required=True)}

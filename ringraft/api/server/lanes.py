@@ -34,7 +34,7 @@ RAFT: Final = Lane(
     (b"GET /raft/connect", b"GET /livez", b"HEAD /livez", b"GET /readyz", b"HEAD /readyz", b"POST /election/"),
 )  # fmt: skip
 """Opens Raft's connections, whose messages never wait. A refused probe could get the node restarted."""
-RENEWALS: Final = Lane("renewals", 16, 1.0, 1, _posts("/work/renew", "/lease/renew"), is_vital=True)
+RENEWALS: Final = Lane("renewals", 16, 1.0, 1, _posts("/work/renew", "/work/reclaim", "/lease/renew"), is_vital=True)
 RESULTS: Final = Lane(
     "results", 16, 1.0, 1, _posts("/work/start", "/work/complete", "/work/fail", "/work/release", "/work/checkpoint"),
     is_vital=True, waits_for_log=True,

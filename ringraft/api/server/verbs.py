@@ -42,6 +42,7 @@ from ringraft.state.commands import (
     LeaseRef,
     LocalRefused,
     Op,
+    Reclaim,
     Release,
     Renew,
     Retry,
@@ -134,6 +135,7 @@ class Submission:
             ("claim", Role.WORKER, True, False, self._claim, _claimed),
             ("start", Role.WORKER, False, False, _start, _as_is),
             ("renew", Role.WORKER, False, False, self._renew, _renewed),
+            ("reclaim", Role.WORKER, False, False, _reclaim, _as_is),
             ("complete", Role.WORKER, False, False, self._complete, _as_is),
             ("complete_batch", Role.WORKER, False, True, self._complete_batch, _as_is),
             ("fail", Role.WORKER, False, False, _fail, _failed),
@@ -180,6 +182,7 @@ class Submission:
             capabilities=None if offered is None else capabilities(offered),
             paces=_paces(unit_s) if (unit_s := find("unit_s")) else (),
             games=None if games is None else games_offer({name: list(games) for name in STAGE_TYPES}),
+            held=tuple(find("held") or ()),
         )
 
     def _renew(self, body: Body, principal: Principal) -> Op:
@@ -466,6 +469,10 @@ def _fail(body: Body, principal: Principal) -> Op:
 def _cause(cause: Body) -> FailureCause:
     file = cause.get("file")
     return FailureCause(cause.get("diverged"), file and (file["name"], bytes.fromhex(file["sha256"])))
+
+
+def _reclaim(body: Body, principal: Principal) -> Op:
+    return Reclaim(body["work_id"], body["token"], principal.node_id, bool(body.get("has_exited")))
 
 
 def _release(body: Body, principal: Principal) -> Op:

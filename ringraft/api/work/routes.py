@@ -36,6 +36,7 @@ from ringraft.responses.work import (
     Failed,
     ItemsOfNode,
     QueueStatus,
+    Reclaimed,
     Released,
     Renewed,
     Started,
@@ -340,7 +341,7 @@ def _claim_routes(submission: Submission) -> list[Route]:
     }
     return [
         _verb_route(submission, "claim", "Lease items to run", {"node_id": "w1"}, claimed,
-                    "rate_limited", "queue_full"),
+                    "conflict", "rate_limited", "queue_full"),
         Route("GET", "/work/claim", claim_by_query, (Role.WORKER,), "Lease items to run (legacy form)", "work",
               answers=[claimed], problems=("rate_limited", "idempotency_mismatch", "queue_full"), query=query,
               writes=True),
@@ -354,6 +355,9 @@ def _lease_routes(submission: Submission) -> list[Route]:
              Answer(200, "The item is RUNNING.", Started), *of_lease),
         verb("renew", "Extend leases, report progress and receive cancellations",
              {"node_id": "w1", "leases": [BY_TOKEN]}, Answer(200, "One result per lease.", Renewed)),
+        verb("reclaim", "Go on with an attempt whose lease has expired", BY_TOKEN,
+             Answer(200, "The item is leased again, with the same token.", Reclaimed), *of_lease,
+             doc="It uses no attempt, and is possible until the item is granted again."),
         verb("complete", "Complete an item and add its follow-up items", {**BY_TOKEN, "result": {"games": 1000}},
              Answer(200, "The item is COMPLETED.", Completed),
              "work_id_taken", *of_lease, *ADDING),

@@ -66,6 +66,8 @@ class Claim(Op):
     """Set by the leader: (lower-case id, token) of the leased items that the node should run too, before other work."""
     item_games: Annotated[tuple[tuple[str, int], ...], Since(9, is_hint=True)] = ()
     """Set by the leader: (loop id, games) for the endless loops that should make smaller items for this node."""
+    held: Annotated[tuple[str, ...], Since(9, is_hint=True)] = ()
+    """The items that the node still runs or has yet to report. The claim is refused if such a lease has expired."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)
@@ -102,6 +104,17 @@ class Renew(Op):
 
     def weight(self) -> int:
         return OP_WEIGHT + len(self.leases)
+
+
+@command("reclaim", since=9)
+class Reclaim(Op):
+    """Go on with an attempt whose lease has expired. An active lease is renewed. Result: ``{status: reclaimed}``."""
+
+    work_id: str
+    token: int
+    holder: str | None = None
+    has_exited: bool = False
+    """As in ``LeaseRef``."""
 
 
 @command("complete")

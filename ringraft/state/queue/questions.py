@@ -102,6 +102,10 @@ class Questions(ABC):
     def state_holder(self, shape: ShapeKey) -> str | None:
         """The id of the leased item that has that state, or None."""
 
+    @abstractmethod
+    def has_lost_state(self, item: Item) -> bool:
+        """Whether that state was replaced or given to another item since this item's newest grant."""
+
     # -- granting ----------------------------------------------------------------------------------------------
 
     @abstractmethod

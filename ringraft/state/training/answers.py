@@ -18,6 +18,7 @@ from ringraft.state.training.campaigns import CampaignItemFactory, could_create_
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import cost, exclusion, health, play
+from ringraft.state.training.decide.dataset import has_lost_state
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import (
     game_name,
@@ -44,6 +45,7 @@ class Answers(TrainingTables):
     requirements_of = requirements_of
     states_needed = states_needed
     state_holder = state_holder
+    has_lost_state = has_lost_state
     charge_copies = cost.charge_copies
     time_beaten = runs.time_beaten
     could_make_item = could_create_campaign_item

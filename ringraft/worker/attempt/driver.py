@@ -26,6 +26,7 @@ from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.progress import Progress
+from ringraft.worker.attempt.reclaiming import reclaim
 from ringraft.worker.attempt.states import (
     NO_REPORT,
     PASSED_ON,
@@ -33,6 +34,7 @@ from ringraft.worker.attempt.states import (
     Do,
     Event,
     Exited,
+    LeaseLost,
     Notice,
     Outcome,
     Phase,
@@ -128,7 +130,7 @@ class Services:
 
 
 class Attempt:
-    """Takes one leased item from claim to report. Others influence it only through ``handle``."""
+    """Takes one leased item from claim to report. Others influence it through ``handle`` and ``renewal_refused``."""
 
     def __init__(
         self,
@@ -172,6 +174,8 @@ class Attempt:
         self._trainer_state: Restored | None = None
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
+        self._has_lost_lease = False
+        self._reclaiming: asyncio.Task[None] | None = None
         self._is_aborted = False
         """Whether ``task`` has been cancelled only to end the current step."""
         self.task = asyncio.create_task(self._run(), name=f"run-{self.work_id}")
@@ -195,6 +199,30 @@ class Attempt:
         lease = {"work_id": self.work_id, "token": self.token}
         progress = self._progress.to_send(self._redactor.value(progress))
         return lease if progress is None else lease | {"progress": progress}
+
+    @property
+    def wants_lease(self) -> bool:
+        """Whether the attempt would reclaim its lease, or report its outcome, if the lease expired."""
+        return self.state.stop is None and not self._has_lost_lease and not self._item.get("gang")
+
+    def renewal_refused(self, code: str) -> None:
+        """Reclaim a lease that may only have expired. The attempt goes on meanwhile."""
+        if code != "wrong_state" or not self.wants_lease:
+            self._lose_lease(code)
+        elif self.state.phase < Phase.REPORTING and (self._reclaiming is None or self._reclaiming.done()):
+            self._reclaiming = asyncio.create_task(self._reclaim_in_background())
+            self._closers.append(self._reclaiming.cancel)
+
+    async def _reclaim_in_background(self) -> None:
+        if not await self._reclaim():
+            self._lose_lease("wrong_state")
+
+    async def _reclaim(self) -> bool:
+        return await reclaim(self._services.cluster, self.work_id, self.token, has_exited=not self.state.has_slot)
+
+    def _lose_lease(self, code: str) -> None:
+        self._has_lost_lease = True
+        self.handle(LeaseLost(code))
 
     def handle(self, event: Event) -> None:
         """Apply an event to the state, and carry out the instructions."""
@@ -371,6 +399,8 @@ class Attempt:
                     await self._services.cluster.post("/work/start", {"work_id": self.work_id, "token": self.token})
                 return True
             except ApiError as error:
+                if error.code == "wrong_state" and self.wants_lease and await self._reclaim():
+                    continue
                 # A rejected credential may be about to be replaced, and the lease is still valid.
                 if not error.retryable and error.status < 500 and error.status not in CREDENTIAL_STATUSES:
                     message = "cannot start an item, because its lease is lost action=start_refused work_id=%s error=%s"

@@ -11,7 +11,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
 from ringraft.reach.backoff import jittered_s
 from ringraft.worker.attempt.driver import Attempt
-from ringraft.worker.attempt.states import LeaseLost, Notice, Stop
+from ringraft.worker.attempt.states import Notice, Stop
 from ringraft.worker.leases.registration import Registration
 from ringraft.worker.process.run_files import read_progress
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Reports
@@ -75,4 +75,4 @@ async def _renew(attempts: list[Attempt], node: Registration, reports: Reports, 
         if result["ok"] and result.get("cancel"):
             attempt.handle(Stop("cancelled"))
         elif not result["ok"] and result.get("code") != "too_large":
-            attempt.handle(LeaseLost(str(result.get("code"))))
+            attempt.renewal_refused(str(result.get("code")))

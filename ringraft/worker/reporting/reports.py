@@ -174,6 +174,10 @@ class Reports:
             if (held := self._held.get(spooled.number)) is not None
         ][:SHOWN_MAX]
 
+    def due_results(self) -> list[str]:
+        """The ids of the items whose results only wait for the cluster to answer."""
+        return [spooled.report.work_id for spooled in self._due() if spooled.report.verb == "complete"]
+
     async def run(self) -> None:
         """Deliver reports until cancelled."""
         while True:

@@ -241,6 +241,8 @@ EVERY_OP_SINCE_9 = (
     ops.Claim("w1", None, 1, None, None, copies=(("loop-1.g1.play.0", 4096),), item_games=(("loop-1", 5),)),
     ops.EndCopy("loop-1.g1.play.0", 8192, "why", is_timed=True),
     ops.FreeItem("loop-1.g1.train.0", "w1"),
+    ops.Reclaim("a", 4096, "w1", has_exited=True),
+    ops.Claim("w1", None, 1, None, None, held=("a",)),
     ops.SetLengths((("selfplay", "nim_2p", 500),)),
     ops.MoveMachine("m1", "draining", "why", is_replaced=True),
 )

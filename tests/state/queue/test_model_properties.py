@@ -15,7 +15,7 @@ from ringraft.state.queue.scheduling.policy import eligible_workers
 from tests.state.support import LEASE_MS, LIMITS, PROFILE, Queue, code, new_item
 
 steps_ms = st.sampled_from([0, 0, 1, 700, 2_000, LEASE_MS, 9_000])
-verbs = st.sampled_from(["claim", "claim", "start", "renew", "complete", "fail", "release", "tick"])
+verbs = st.sampled_from(["claim", "claim", "start", "renew", "reclaim", "complete", "fail", "release", "tick"])
 lease_steps = st.lists(st.tuples(verbs, steps_ms, st.integers(0, 9)), max_size=40)
 
 
@@ -25,6 +25,8 @@ def act(queue: Queue, verb: str, work_id: str, token: int, step_ms: int) -> Outc
             return queue.do(ops.Start(work_id, token), step_ms)
         case "renew":
             return queue.do(ops.Renew("n1", (ops.LeaseRef(work_id, token),)), step_ms)
+        case "reclaim":
+            return queue.do(ops.Reclaim(work_id, token), step_ms)
         case "complete":
             return queue.do(ops.Complete(work_id, token), step_ms)
         case "fail":
@@ -52,6 +54,8 @@ def test_tokens_only_rise_and_one_completion_counts(steps: list[tuple[str, int, 
             continue
         work_id, token = tokens[-1 - pick % len(tokens)]
         outcome = act(queue, verb, work_id, token, step_ms)
+        if verb in ("reclaim", "complete") and isinstance(outcome, Done):
+            assert token == max(one for name, one in tokens if name == work_id), "an older token was accepted"
         if verb == "complete" and isinstance(outcome, Done):
             assert accepted.setdefault(work_id, {}).setdefault(token, outcome) == outcome
     for work_id in "abc":
@@ -75,6 +79,9 @@ def test_no_lease_is_granted_while_another_is_active(steps: list[tuple[str, int,
         outcome = act(queue, verb, "a", token, step_ms)
         if verb == "renew" and isinstance(outcome, Done) and outcome.value["leases"][0]["ok"]:
             assert queue.log_ms < lives_until_ms, "renewed after its end"
+            lives_until_ms = queue.log_ms + LEASE_MS
+        elif verb == "reclaim" and isinstance(outcome, Done):
+            assert lives_until_ms, "reclaimed after it was given up"
             lives_until_ms = queue.log_ms + LEASE_MS
         elif verb in ("release", "fail") and isinstance(outcome, Done):
             lives_until_ms = 0

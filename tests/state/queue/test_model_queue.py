@@ -280,6 +280,7 @@ class QueueBesideModel(RuleBasedStateMachine):
         self.model = NaiveQueue()
         self.entries: list[tuple[int, Entry, Applied]] = []
         self.held_back: list[Command] = []
+        self.cut: list[tuple[str, int, str]] = []
         self.grants: list[tuple[str, int, str]] = []
         self.lock_grants: list[tuple[str, int, str]] = []
         self.completions: dict[str, int] = {}
@@ -424,6 +425,29 @@ class QueueBesideModel(RuleBasedStateMachine):
         progress = msgpack.packb({"files": [f"{self.index}"]} if self.index % 3 else self.index)
         refs = tuple(ops.LeaseRef(work_id, token, progress) for work_id, token, _ in grants)
         self.send(ops.Renew(str(node_id), refs), step_ms=step_ms)
+
+    @rule(node_id=node_ids, do_start=st.booleans(), rival=st.none() | node_ids, returns=st.booleans())
+    def cut_off(self, node_id: str, do_start: bool, rival: str | None, returns: bool) -> None:
+        """Let a worker's new leases expire. Another claim may arrive before it reclaims them, now or later."""
+        if node_id not in self.model.nodes:
+            self.send(ops.RegisterNode(node_id, 1, ("worker",), None, CAPABILITIES[-1], (), "1"))
+        self.send(ops.Tick())
+        known = len(self.grants)
+        self.work(node_id, 3, do_start, 0)
+        cut = self.grants[known:]
+        self.cut += cut
+        self.send(ops.Tick(), step_ms=self.model.limits.lease_default_ms)
+        if rival is not None:
+            self.send(ops.Claim(rival, None, 1, None, None, held=tuple(grant[0] for grant in cut if do_start)))
+        for grant in cut if returns else ():
+            self.send(ops.Reclaim(*grant))
+
+    @precondition(lambda self: self.cut)
+    @rule(pick=few, holder=holders, shift=token_shifts, held_back=is_held_back, step_ms=steps_ms)
+    def reclaim(self, pick: int, holder: Any, shift: int, held_back: bool, step_ms: int) -> None:
+        work_id, token, node_id = self.cut[-1 - pick % len(self.cut)]
+        op = ops.Reclaim(work_id, token + shift, node_id if holder == "same" else holder)
+        self.send(op, None, held_back, step_ms)
 
     @rule(node_id=node_ids, new=plain_items, do_claim=st.booleans(), step_ms=steps_ms)
     def add_urgent_item(self, node_id: str, new: NewItem, do_claim: bool, step_ms: int) -> None:

@@ -103,6 +103,27 @@ def test_a_copy_ends_with_the_first_run_if_its_checkpoint_was_replaced_or_is_dis
     assert leader.finish(copy) == "stale_token"
 
 
+def test_a_first_run_that_its_copy_has_replaced_cannot_be_reclaimed_but_the_copy_can():
+    leader, first, copy = twice()
+    for _ in range(4):
+        leader.done(ops.Renew("b", (ops.LeaseRef(*copy),)), DAY_MS // 4)
+    assert code(leader.do(ops.Reclaim(*first))) == "stale_token"
+    leader.done(ops.Tick(), DAY_MS // 2)
+    assert leader.item(first[0])["state"] == "PENDING"
+    assert [code(leader.do(ops.Reclaim(*lease))) for lease in (first, copy)] == ["stale_token", "done"]
+    assert (leader.finish(first), leader.finish(copy)) == ("stale_token", "done")
+
+
+def test_when_both_runs_are_cut_off_only_the_first_is_reclaimed_and_its_time_counts_once():
+    leader, first, copy = twice()
+    leader.done(ops.Tick(), DAY_MS)
+    assert leader.item(first[0])["state"] == "PENDING"
+    assert [code(leader.do(ops.Reclaim(*lease))) for lease in (copy, first)] == ["stale_token", "done"]
+    assert (leader.finish(copy, 0), leader.finish(first, 1)) == ("stale_token", "done")
+    usage = leader.tables.loop_usage["loop-1"]
+    assert (usage.games, sum(usage.busy_ms)) == (GAMES, DAY_MS + ITEM_MS)
+
+
 NODES = st.sampled_from("abc")
 
 
@@ -134,12 +155,17 @@ class Copies(RuleBasedStateMachine):
             self.note(copy, node)
 
     @precondition(lambda self: self.nodes)
-    @rule(data=st.data(), verb=st.sampled_from(["complete", "complete", "fail", "release", "copy", "cancel"]))
+    @rule(
+        data=st.data(), verb=st.sampled_from(["complete", "complete", "fail", "release", "copy", "cancel", "reclaim"])
+    )
     def act(self, data, verb):
         lease = data.draw(st.sampled_from(list(self.nodes)))
         running = self.running[lease[0]]
         if verb == "copy":
             self.copy(lease, data.draw(NODES))
+            return
+        if verb == "reclaim":
+            assert (code(self.leader.do(ops.Reclaim(*lease))) == "done") == (running[:1] == [lease])
             return
         if verb == "cancel":
             self.leader.do(ops.Cancel(lease[0]))

@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import copies, gang, preempt
+from ringraft.state.queue.decide import copies, gang, preempt, reclaim
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
 from ringraft.state.queue.decide.item import check_token, failed_event, item_event_data, lease_event_data, wrong_state
 from ringraft.state.queue.decide.restarts import released
@@ -52,6 +52,8 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
     limits = tables.limits
     lease_ms = op.lease_ms if op.lease_ms is not None else limits.lease_default_ms
     fault = _fault(tables, op, lease_ms)
+    if fault is None and op.held:
+        fault = reclaim.claim_fault(tables, op)
     if fault is not None:
         return fault
     room = room_for(tables, op.node_id)

@@ -287,11 +287,11 @@ class FreeCapacity:
             return False
         return self._load is None or self.has_resources(shape)
 
-    def has_resources(self, shape: ShapeKey) -> bool:
-        """Like ``has``, but for an item that brings its state along."""
+    def has_resources(self, shape: ShapeKey, shared_gpu: int | None = None) -> bool:
+        """Like ``has``, but for an item that brings its state along, and may already run on a shared GPU."""
         if self._load is None or not (requirements := self._tables.requirements_of(shape)):
             return True
-        return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
+        return self._load.leaves_room(requirements, self.capabilities, self._tables.version, shared_gpu)
 
     def _lacks_state(self, shape: ShapeKey) -> bool:
         if self._tables.state_holder(shape) is not None:

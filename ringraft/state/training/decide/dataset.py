@@ -101,13 +101,10 @@ def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: Ent
     if not new.has_state:
         message = f"{name} has no trainer's state; leave trainer_state out"
         return {} if op.trainer_state is None else Rejected("invalid_field", message, (("/trainer_state", message),))
-    dataset, holder = (
-        _opened(tables, key_of(new), at),
-        tables.indexes.state_holders.get((new.class_key, new.experiment)),
-    )
+    dataset = _opened(tables, key_of(new), at)
     if dataset is None:
         return Rejected("queue_full", f"there are {DATASETS_MAX} datasets, which is the limit: delete one first")
-    if op.token < dataset.state_token or holder not in (None, item.spec.id):
+    if has_lost_state(tables, item):
         message = f"the trainer's state of {dataset.key} was replaced or taken meanwhile: the next attempt continues it"
         return Rejected("conflict", message)
     if op.trainer_state is None:
@@ -117,6 +114,17 @@ def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: Ent
         message = f"trainer_state must have 1 to {STATE_FILES_MAX} files, each a SHA-256"
         return Rejected("invalid_field", message, (("/trainer_state", message),))
     return {("dataset", dataset.key): with_state(dataset, files, size_bytes, name, at)}
+
+
+def has_lost_state(tables: TrainingTables, item: Item) -> bool:
+    """Whether the trainer's state was replaced or given to another training since the item's newest grant."""
+    new = item.spec.new
+    if not new.has_state or item.grant is None:
+        return False
+    dataset = tables.datasets.get(key_of(new))
+    if dataset is not None and item.grant.token < dataset.state_token:
+        return True
+    return tables.indexes.state_holders.get((new.class_key, new.experiment)) not in (None, item.spec.id)
 
 
 def with_state(

@@ -58,6 +58,8 @@ class LoopFollower(LoopChanges):
         for old, new in changes:
             if old is not None and old.is_leased and (not new.is_leased or new.holders()[0] not in old.holders()):
                 loop.count_time(old)
+            if old is not None and not old.is_leased and new.is_leased:
+                loop.take_back_time(old, new)
             if new.end is None and (old is None or old.end is not None):
                 loop.began(new)
             if old is not None and old.state is ASSIGNED and new.state in (RUNNING, COMPLETED):
@@ -71,11 +73,21 @@ class LoopFollower(LoopChanges):
 
     def count_time(self, leased: Item) -> None:
         """Count an attempt until its report. That is more than its time in a slot, which is free during the upload."""
-        grant, work_type = leased.grant, leased.spec.new.work_type
-        if grant is not None and grant.started_log_ms is not None and work_type in STAGES:
+        grant = leased.grant
+        if grant is not None and grant.started_log_ms is not None:
+            self._add_time(leased, self._at.log_ms - grant.started_log_ms)
+
+    def take_back_time(self, pending: Item, leased: Item) -> None:
+        """A reclaimed attempt was counted until its lease expired, and will be counted again from its start."""
+        old, new = pending.grant, leased.grant
+        if old is not None and new is not None and old.token == new.token and old.started_log_ms is not None:
+            self._add_time(leased, old.started_log_ms - old.expires_log_ms)
+
+    def _add_time(self, item: Item, time_ms: int) -> None:
+        if (work_type := item.spec.new.work_type) in STAGES:
             busy_ms = list(self._usage.busy_ms)
-            busy_ms[STAGES.index(work_type)] += self._at.log_ms - grant.started_log_ms
-            self._usage = replace(self._usage, busy_ms=tuple(min(TOTAL_MAX, each) for each in busy_ms))
+            busy_ms[STAGES.index(work_type)] += time_ms
+            self._usage = replace(self._usage, busy_ms=tuple(max(0, min(TOTAL_MAX, each)) for each in busy_ms))
 
     def began(self, item: Item) -> None:
         """Follow a new step. A user may also retry the step that ended the loop."""
