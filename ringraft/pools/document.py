@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -15,7 +14,8 @@ import msgpack
 from ringraft.base import schema
 from ringraft.base.as_typed import coerce
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
-from ringraft.base.schema import Fault, Field, escape, shown
+from ringraft.base.schema import Fault, Field, escape
+from ringraft.pools.images import image_warnings
 from ringraft.pools.providers.spec import FIELDS, PAID, PROVIDERS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
 from ringraft.settings.strict_yaml import parse_yaml
@@ -30,7 +30,6 @@ DOLLARS_MAX: Final = 1e9
 FILE_BYTES_MAX: Final = 64 * 1024
 IDLE_S, START_WITHIN_S, BOOT_TIMEOUT_S = 300, 60, 1800
 REPLACE_BELOW: Final = 0.5
-OLD_PYTHON: Final = re.compile(r"(?<![a-z])py(?:thon)?[:-]?(3\.(?:10|\d))(?!\d)")
 WEEK_S: Final = 7 * 86_400
 
 
@@ -147,10 +146,8 @@ def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
     for name in (*PROVIDERS, *(() if provider in PAID else ("image", "disk_gb", "cuda"))):
         if name in pool and name != provider:
             yield f"{name} is not used with provider {provider}"
-    if provider in PAID and not pool["image"].isascii():
-        yield f"no image has a name like {shown(pool['image'])}, so the machines will not start; write its whole name"
-    if provider in PAID and (old := OLD_PYTHON.search(pool["image"])):
-        yield f"the image's name says Python {old[1]}, and a machine needs 3.11 or newer; choose a newer image"
+    if provider in PAID:
+        yield from image_warnings(spec_of(pool))
     if provider in PAID and "budget" not in pool:
         most = pool["machines_max"] * pool["price_max_per_hour"] * 24
         yield f"there is no budget, so the pool may spend up to {dollars(most)} a day without end"
