@@ -39,6 +39,7 @@ TIERS = {
         "worker/process/test_programs.py", "worker/process/test_warm.py", "games/test_stage.py",
         "games/test_katago_example.py", "training/builtin/test_selfplay.py",
         "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
+        "worker/bundles/test_full_disk.py", "games/test_katago_setup.py",
         # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
         "api/training/test_games.py", "api/training/test_branches.py", "api/training/test_elo.py",

@@ -12,6 +12,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -184,6 +185,14 @@ class Worker:
     ) -> Services:
         config, root = self._config, self._staging.root
         windows, shared_inputs = Windows(self._staging, client, node_id), SharedInputs(self._staging.files)
+        bundles = Bundles(
+            self._data_dir / BUNDLES_DIRECTORY,
+            self._staging,
+            self._context,
+            bytes_max=int(config.bundle_cache_gb * 2**30),
+            setup_timeout_s=config.setup_timeout_s,
+        )
+        trainer_states = TrainerStates(self._staging, client)
         cache = Cache(
             self._staging.files,
             limit_bytes=None if config.cache_gb is None else int(config.cache_gb * resources.GIB),
@@ -192,15 +201,10 @@ class Worker:
             is_voter=is_voter,
             directories=(root / window.DIRECTORY, root / trainer_state.DIRECTORY),
             releases=(lambda wanted_bytes: shared_inputs.retire_unused(), windows.release),
+            disk_releases=(bundles.release,),
+            last_releases=(trainer_states.release, partial(bundles.release, keeps_newest=False)),
         )
         gpus = Gpus((), (), isolate=config.isolate_gpus, recall=lambda token: self._slots.recall(token))
-        bundles = Bundles(
-            self._data_dir / BUNDLES_DIRECTORY,
-            self._staging,
-            self._context,
-            bytes_max=int(config.bundle_cache_gb * 2**30),
-            setup_timeout_s=config.setup_timeout_s,
-        )
         return Services(
             cluster=client,
             reports=self._reports,
@@ -209,7 +213,7 @@ class Worker:
             uploader=Uploader(node_id, client, lambda: self._advice().pace_s),
             staging=self._staging,
             windows=windows,
-            trainer_states=TrainerStates(self._staging, client),
+            trainer_states=trainer_states,
             shared_inputs=shared_inputs,
             input_checks=InputChecks(),
             cache=cache,

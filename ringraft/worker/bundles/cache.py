@@ -16,6 +16,7 @@ import logging
 import os
 import secrets
 import shlex
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -99,6 +100,7 @@ class _Ready:
     origin: str | None = None
     is_discarded: bool = False
     """It only waits to be built again or evicted."""
+    has_files: bool = True
 
 
 @dataclass(slots=True)
@@ -134,6 +136,8 @@ class Bundles:
         self._ready: dict[str, _Ready] = {}
         """Ordered from least to most recently used."""
         self._users: Counter[str] = Counter()
+        self._lock = threading.Lock()
+        """Held to change ``_users`` or the keys of ``_ready``, which ``release`` reads in another thread."""
         self._building: dict[str, _Build] = {}
         self._failed: dict[str, _Build] = {}
         self._running: dict[str, asyncio.Event] = {}
@@ -141,16 +145,17 @@ class Bundles:
 
     def load(self) -> None:
         """Adopt the bundles prepared before a restart, and remove everything else. Blocks on the disk."""
+        found: dict[str, _Ready] = {}
         for entry in sorted(self._root.glob("*"), key=lambda path: path.lstat().st_mtime):
             try:
                 record = json.loads((entry / READY_FILE).read_bytes())
                 if record.pop("valid_for") == self._valid_for(entry):
                     paths = {name: set(part) for name, part in record["prepared"].items() if isinstance(part, list)}
                     prepared = Prepared(**record["prepared"] | paths | {"directory": entry / CODE})
-                    self._ready[entry.name] = _Ready(**record | {"prepared": prepared})
+                    found[entry.name] = _Ready(**record | {"prepared": prepared})
             except (OSError, ValueError, KeyError, TypeError):
                 logger.debug("a bundle has no finished setup action=bundle_unfinished bundle=%s", entry.name)
-        self._ready = {name: one for name, one in self._ready.items() if one.origin in (None, *self._ready)}
+        self._ready = {name: one for name, one in found.items() if one.origin in (None, *found)}
         for entry in list(self._root.glob("*")):
             if entry.name not in self._ready:
                 remove_tree(entry)
@@ -166,11 +171,13 @@ class Bundles:
     @contextlib.contextmanager
     def in_use(self, sha256: str) -> Iterator[None]:
         """Protect a bundle from eviction."""
-        self._users[sha256] += 1
+        with self._lock:
+            self._users[sha256] += 1
         try:
             yield
         finally:
-            self._users -= Counter([sha256])
+            with self._lock:
+                self._users -= Counter([sha256])
 
     def has_failed(self, sha256: str) -> bool:
         """Whether the bundle's setup failed on this worker recently."""
@@ -186,11 +193,12 @@ class Bundles:
         await self._discard_if_changed(sha256, log.note)
         while (build := self._building.get(sha256)) is not None and build.task.cancelling():
             await asyncio.wait({build.task})
-        ready = self._ready.pop(sha256, None)
-        if ready is not None and not ready.is_discarded and ready.prepared.directory.is_dir():
-            self._ready[sha256] = ready
-            os.utime(ready.prepared.directory.parent)
-            return ready.prepared
+        with self._lock:
+            ready = self._ready.pop(sha256, None)
+            if ready is not None and not ready.is_discarded and ready.prepared.directory.is_dir():
+                self._ready[sha256] = ready
+                os.utime(ready.prepared.directory.parent)
+                return ready.prepared
         if build is None and self.has_failed(sha256) and work_id not in self._failed[sha256].seen_by:
             build = self._failed[sha256]
         if build is None:
@@ -310,7 +318,8 @@ class Bundles:
         record = asdict(ready) | {"valid_for": self._valid_for(entry)}
         del record["prepared"]["directory"]
         await in_thread((entry / READY_FILE).write_text, json.dumps(record, default=sorted))
-        self._ready[entry.name] = ready
+        with self._lock:
+            self._ready[entry.name] = ready
         return ready
 
     async def evict(self) -> None:
@@ -319,20 +328,43 @@ class Bundles:
         The newest, those in use and the origins of others always stay.
         """
         while len(self._ready) > BUNDLES_MAX or self._size_bytes() > self._bytes_max:
-            needed = {*self._users, *(one.origin for one in self._ready.values())}
-            sha256 = next((name for name in list(self._ready)[:-1] if name not in needed), None)
-            if sha256 is None:
-                return
-            del self._ready[sha256]
-            logger.info("evicted a bundle from the cache action=bundle_evicted bundle=%s", sha256)
-            # Rename first: an item may need this bundle again while its files are being removed.
-            evicted = self._root / f"evicted-{secrets.token_hex(8)}"
-            with contextlib.suppress(OSError):
-                (self._root / sha256).rename(evicted)
+            with self._lock:
+                if not (unused := self._unused(keeps_newest=True)):
+                    return
+                del self._ready[unused[0]]
+                evicted = self._set_aside(unused[0])
             await asyncio.to_thread(remove_tree, evicted)
 
+    def release(self, wanted_bytes: float, *, keeps_newest: bool = True) -> None:
+        """Remove the least recently used bundles, about this many bytes, because the disk is full. Blocks on it."""
+        while wanted_bytes > 0:
+            with self._lock:
+                unused = [name for name in self._unused(keeps_newest=keeps_newest) if self._ready[name].has_files]
+                if not unused:
+                    return
+                prepared = self._ready[unused[0]].prepared
+                # The entry stays, because the event loop may be iterating over the entries.
+                self._ready[unused[0]] = _Ready(prepared, is_discarded=True, has_files=False)
+                evicted = self._set_aside(unused[0])
+            remove_tree(evicted)
+            wanted_bytes -= prepared.size_bytes
+
+    def _unused(self, *, keeps_newest: bool) -> list[str]:
+        """The bundles that neither an item nor another bundle needs, least recently used first."""
+        needed = {*self._users, *(one.origin for one in self._ready.values())}
+        names = list(self._ready)[:-1] if keeps_newest else list(self._ready)
+        return [name for name in names if name not in needed]
+
+    def _set_aside(self, sha256: str) -> Path:
+        """Rename a bundle's directory, because an item may need the bundle again while its files are being removed."""
+        logger.info("evicted a bundle from the cache action=bundle_evicted bundle=%s", sha256)
+        evicted = self._root / f"evicted-{secrets.token_hex(8)}"
+        with contextlib.suppress(OSError):
+            (self._root / sha256).rename(evicted)
+        return evicted
+
     def _size_bytes(self) -> int:
-        return sum(one.prepared.size_bytes for one in self._ready.values())
+        return sum(one.prepared.size_bytes for one in self._ready.values() if one.has_files)
 
 
 def _with_copy(code: Path, origin: _Ready) -> Prepared:

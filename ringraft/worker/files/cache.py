@@ -47,8 +47,12 @@ class Cache:
     def __init__(
         self, files: Files, *, limit_bytes: int | None, spare_bytes: int, free_bytes_min: int, is_voter: bool,
         directories: Sequence[Path] = (), releases: Sequence[Release] = (),
+        disk_releases: Sequence[Release] = (), last_releases: Sequence[Release] = (),
     ) -> None:  # fmt: skip
         """Below ``free_bytes_min`` the worker would stop claiming. The copies in ``directories`` count too.
+
+        ``releases`` serve the limit and the headroom, and ``disk_releases`` only the headroom. ``last_releases`` give
+        up what the next item probably needs, so they are called only when a write or a claim would be refused.
 
         A voter's cache has only those of its files that are in the object store.
         """
@@ -56,10 +60,12 @@ class Cache:
         self._limit_bytes = math.inf if limit_bytes is None else limit_bytes
         self._spare_bytes, self._is_voter = spare_bytes, is_voter
         self._directories, self._releases = directories, releases
+        self._disk_releases = disk_releases
+        self._last_releases = last_releases
         disk = os.statvfs(self._store.root)
         self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
-        for_claims = free_bytes_min - self._store.free_bytes_min
-        self._headroom_bytes = max(min(HEADROOM_BYTES, self._share_bytes), for_claims)
+        self._claims_need_bytes = free_bytes_min - self._store.free_bytes_min
+        self._headroom_bytes = max(min(HEADROOM_BYTES, self._share_bytes), self._claims_need_bytes)
         self._began_s = wall_s()
         self._lock = threading.Lock()
         self._used_bytes = 0
@@ -122,6 +128,8 @@ class Cache:
 
     def clear(self) -> None:
         with self._lock:
+            for release in self._disk_releases:
+                release(math.inf)
             if not self._evict(self._list(), math.inf):
                 for release in self._releases:
                     release(self._share_bytes)
@@ -144,13 +152,20 @@ class Cache:
             began_s, listed = time.monotonic(), self._list()
             if excess(0) > 0:
                 self._evict(listed, excess(SLACK))
+            self._release_until(room_bytes, self._disk_releases)
             for release in self._releases:
                 if excess(0) > 0:
                     release(excess(SLACK))
                     listed = self._list()
                     self._evict(listed, excess(SLACK))
+            self._release_until(max(room_bytes - self._headroom_bytes, self._claims_need_bytes), self._last_releases)
             if excess(0) > 0:
                 self._rests_until_s = time.monotonic() + REST_FACTOR * (time.monotonic() - began_s)
+
+    def _release_until(self, room_bytes: int, releases: Sequence[Release]) -> None:
+        for release in releases:
+            if (wanted_bytes := room_bytes - self._store.room_bytes()) > 0:
+                release(wanted_bytes)
 
     def _list(self) -> list[tuple[float, int, str]]:
         """Count the cache, and return (time of last use, bytes, SHA-256) of its stored files, oldest first."""

@@ -69,6 +69,7 @@ class TrainerStates:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._packed: dict[str, Packed] = {}
         """By dataset, what its directory held when it was last restored or saved."""
+        self._removing = threading.Lock()
 
     async def restore(
         self, key: str, user: User | None, note: Callable[[str], None], until: contextlib.ExitStack
@@ -83,7 +84,7 @@ class TrainerStates:
         root = Path(await asyncio.to_thread(os.path.realpath, self._staging.root / DIRECTORY))
         state = await self._state_of(key)
         directory, files, known = root / _name(key), list(state.get("files", ())), self._packed.pop(key, None)
-        await in_thread(_prune, root, [_name(one) for one, lock in self._locks.items() if lock.locked()], user)
+        await in_thread(self._prune, root, user)
         if known is None or known.files[:1] != files[:1] or not await in_thread(_holds, directory, known.tree):
             if missing := await self._staging.fetch(files, note):
                 raise TransferFailed(
@@ -95,6 +96,20 @@ class TrainerStates:
         if known is not None:
             self._packed[key] = known
         return Restored(key, directory, known, state.get("work_id"))
+
+    def release(self, wanted_bytes: float) -> None:
+        """Delete the working copies that no training has. The next one restores its own. Blocks on the disk."""
+        with self._removing:
+            for path in list((self._staging.root / DIRECTORY).glob("*")):
+                if path.name not in self._in_use():
+                    remove_tree(path)
+
+    def _prune(self, root: Path, user: User | None) -> None:
+        with self._removing:  # From here on, ``release`` sees that this training runs.
+            _prune(root, self._in_use(), user)
+
+    def _in_use(self) -> list[str]:
+        return [_name(key) for key, lock in self._locks.copy().items() if lock.locked()]
 
     async def has_new_games(self, restored: Restored, item: Mapping[str, Any]) -> bool:
         """Whether a training is known to get games that the training which left its state did not get."""
