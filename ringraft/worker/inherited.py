@@ -13,6 +13,9 @@ from ringraft.config import inherited_environment
 
 INHERITED: Final = frozenset({
     "LD_LIBRARY_PATH", "TZ",
+    # An image sets these for its compilers, which setups and ``torch.compile`` run.
+    "LIBRARY_PATH", "CPATH", "C_INCLUDE_PATH", "CPLUS_INCLUDE_PATH", "PKG_CONFIG_PATH", "CMAKE_PREFIX_PATH",
+    "TRITON_PTXAS_PATH", "TRITON_LIBCUDA_PATH",
     # These select the interpreter behind ``python3``.
     "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
     # NVIDIA_ is not an inherited prefix, because NVIDIA_API_KEY is a credential.

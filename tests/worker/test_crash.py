@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 from aiohttp.test_utils import TestServer
 
@@ -60,8 +61,11 @@ async def test_kill_9_loses_no_result_and_leaves_nothing_running(
     (tmp_path / "go").touch()
     results = tmp_path / "data" / "spool" / "results"
     await until(lambda: files_containing(results, '"spooled"'))  # A segment is created empty.
+    link = Path(psutil.Process(pids[0]).environ()["TMPDIR"]).parent
+    assert link.is_symlink()
     first.send_signal(signal.SIGKILL)
     await first.wait()
+    await until(lambda: not link.is_symlink())
     await until(lambda: not alive(pids[0]))  # Its child may survive until the worker's next start.
 
     cluster.is_unreachable = False

@@ -24,13 +24,18 @@ DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLO
 T = TypeVar("T")
 
 
-def make_short_link(directory: Path) -> Path | None:
+def new_link_prefix() -> str:
+    """A start for the names of one worker's links."""
+    return f"{LINK_PREFIX}{secrets.token_hex(4)}"
+
+
+def make_short_link(directory: Path, prefix: str = LINK_PREFIX) -> Path | None:
     """Create a symbolic link with a short path to ``directory``. None if none of ``LINK_DIRECTORIES`` is writable.
 
     The path of a Unix socket has at most 107 bytes, and ``multiprocessing`` and PyTorch create sockets in ``TMPDIR``.
     """
     for parent in LINK_DIRECTORIES:
-        link = parent / f"{LINK_PREFIX}{secrets.token_hex(5)}"
+        link = parent / f"{prefix}{secrets.token_hex(3)}"
         with contextlib.suppress(OSError):
             link.symlink_to(directory)
             return link
@@ -44,7 +49,7 @@ def remove_link(link: Path) -> None:
 
 
 def remove_short_links(runs: Path) -> None:
-    """Remove the links to directories in ``runs`` that a killed worker left."""
+    """Remove the links to directories in ``runs`` that a worker left when it was killed with its launcher."""
     for parent in LINK_DIRECTORIES:
         for link in parent.glob(f"{LINK_PREFIX}*"):
             with contextlib.suppress(OSError):

@@ -2,7 +2,7 @@
 
 Forking this process is ten times cheaper than starting an interpreter for each program, and unlike ``posix_spawn`` it
 lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as ``python -I -S
-fork_server.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
+fork_server.py OPEN_FILES LINK_PREFIX…`` with a Unix socket as standard input. It exits when that socket closes.
 
 For each program that runs at the same time, the launcher forks a *parent*, which has its own session and its own socket
 to the worker. It starts one program, waits for it, and takes the next unless that one has left a process behind.
@@ -281,7 +281,16 @@ def _why_not_started(error: OSError, program: str) -> str:
     }.get(error.errno or 0, str(error.strerror))
 
 
-def main(open_files: int) -> None:
+def _remove_links(prefix: str) -> None:
+    """Remove the symbolic links whose paths start with ``prefix``."""
+    with contextlib.suppress(OSError), os.scandir(os.path.dirname(prefix)) as entries:
+        for entry in entries:
+            if entry.path.startswith(prefix) and entry.is_symlink():
+                with contextlib.suppress(OSError):
+                    os.unlink(entry.path)
+
+
+def main(open_files: int, link_prefixes: list[str]) -> None:
     """Set up the limits and signal handling that programs inherit, then start programs at the worker's request."""
     # A service manager may signal every process of the worker. The launcher must outlive the drain that follows.
     signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE})
@@ -294,7 +303,9 @@ def main(open_files: int) -> None:
     _set(PR_SET_NO_NEW_PRIVS, 1)
     _set(PR_SET_CHILD_SUBREAPER, 1)
     serve(socket.socket(fileno=0))
+    for prefix in link_prefixes:
+        _remove_links(prefix)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(int(sys.argv[1]), sys.argv[2:])

@@ -21,6 +21,7 @@ from typing import Final
 
 import psutil
 
+from ringraft.worker.files.scratch import LINK_DIRECTORIES, new_link_prefix
 from ringraft.worker.inherited import launcher_environment
 from ringraft.worker.process import fork_server
 from ringraft.worker.process.termination import Termination
@@ -196,6 +197,8 @@ class Launcher:
     """The worker's connection to its launcher process, which is started on first use and again after a crash."""
 
     def __init__(self) -> None:
+        self.link_prefix = new_link_prefix()
+        """The launcher removes the short links with this prefix when it ends, also after the worker was killed."""
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: _Channel | None = None
         self._busy: set[_Parent] = set()
@@ -257,8 +260,9 @@ class Launcher:
         ours, theirs = socket.socketpair()
         with theirs, contextlib.ExitStack() as on_error:
             on_error.callback(ours.close)
+            links = [str(directory / self.link_prefix) for directory in LINK_DIRECTORIES]
             self._process = subprocess.Popen(
-                (sys.executable, "-I", "-S", fork_server.__file__, str(OPEN_FILES)),
+                (sys.executable, "-I", "-S", fork_server.__file__, str(OPEN_FILES), *links),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 cwd="/",

@@ -99,7 +99,7 @@ class Session:
                     for descriptor in streams[stdin == b"" :]:
                         os.fchown(descriptor, context.user.uid, context.user.gid)
                 group = session._group = context.groups.make(context.run.name) if context.groups is not None else None
-                session._link = make_short_link(context.run)
+                session._link = make_short_link(context.run, context.launcher.link_prefix)
                 session.child = await context.launcher.spawn(
                     arguments,
                     variables(context, session._link),

@@ -146,6 +146,7 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
     for name in inherited.inherited():
         monkeypatch.delenv(name)
     given = {"LD_LIBRARY_PATH": "/opt/cuda/lib64", "CUDA_HOME": "/opt/cuda", "NCCL_DEBUG": "INFO", "HF_HOME": "/hf"}
+    given |= {"LIBRARY_PATH": "/opt/cuda/lib64/stubs", "CPATH": "/opt/cuda/include"}
     private = {"RINGRAFT_TOKEN": "t", "RINGRAFT_AUTH__SECRET": "s", "NVIDIA_API_KEY": "k", "PYTHONPATH": str(ROOT)}
     for name, value in (given | private | {"PATH": "/opt/mine/bin"}).items():
         monkeypatch.setenv(name, value)
