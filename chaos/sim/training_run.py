@@ -80,6 +80,7 @@ class TrainingRun:
                 self._results[item.grant.token] = item.grant.node_id, self._result(tables, item, item.grant.token)
             if item.grant.started_log_ms is None:
                 yield ops.Start(item.spec.work_id, item.grant.token)
+        yield from self._reclaims(tables)
         yield from self._owner(tables)
         yield from decide(tables, KEY, tables.wall_ms)
         for token in [token for token, (node, _) in self._results.items() if rng.random() < REPORT_CHANCES[node]]:
@@ -88,6 +89,12 @@ class TrainingRun:
             chosen = [item for item in leased if is_of_loop(item.spec) and rng.random() < COPY_CHANCE]
             leases = tuple((item.spec.id, item.grant.token) for item in chosen if item.grant is not None)
             yield ops.Claim(node, None, max(1, SLOTS - len(held[node])), 5000, None, copies=leases)
+
+    def _reclaims(self, tables: Tables) -> Iterator[ops.Op]:
+        """Each attempt whose item waits again asks for a new lease, whatever has ended its last one."""
+        for token, (node, report) in self._results.items():
+            if (item := tables.item(report.work_id)) is not None and item.is_ready:
+                yield ops.Reclaim(report.work_id, token, node)
 
     def _owner(self, tables: Tables) -> Iterator[ops.Op]:
         rng, kept = self._rng, generations.kept(tables, KEY)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from chaos.mutants.mutant import Edit, Mutant
 from chaos.sim import world
 from chaos.sim.batch import SeedSpec, quiet, simulate
 from chaos.sim.history_operator import history_command
@@ -70,3 +71,9 @@ def test_a_loop_with_rollbacks_keeps_to_one_line() -> None:
         if not unseen and by_tier(True, long=False):
             break
     assert not unseen
+
+
+def test_reclaiming_a_lease_that_was_given_up_is_noticed() -> None:
+    edit = Edit("ringraft.state.queue.decide.reclaim:reclaim", ' or old.verdict != "expired"', "")
+    with Mutant("any_lease_reclaimed", "", "", (edit,)).planted():
+        assert any("stale_reclaim" in str(simulate(SeedSpec(seed, 20.0, 3)).violation) for seed in range(2, 60, 3))

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.client import Client
+from ringraft.client import Client, Unreachable
 from ringraft.config import load_settings
 from ringraft.node.app import Node
 from ringraft.state.queue.decide import preempt
@@ -205,8 +205,6 @@ async def test_a_worker_paused_beyond_its_lease_loses_to_the_next_holder(
         item = await item_when(client, "z", lambda item: item["progress"])
         zombie.send_signal(signal.SIGSTOP)
         await item_when(client, "z", lambda item: item["state"] == "PENDING")
-        # The paused worker may have a pending long poll. It is then granted the item once more, and w2 gets the item
-        # when that lease has expired too.
         claim = {"node_id": "w2", "lease_s": 60, "wait_s": LONG_POLL_S}
         granted = await client.post("/work/claim", claim, wait_s=LONG_POLL_S)
         token = granted["work"]["lease"]["token"]
@@ -222,3 +220,46 @@ async def test_a_worker_paused_beyond_its_lease_loses_to_the_next_holder(
         await client.post("/work/complete", {"work_id": "z", "token": token, "result": {"by": "w2"}})
     done = await client.get("/work/item/z")
     assert (done["state"], done["result"]) == ("COMPLETED", {"by": "w2"})
+
+
+class Link:
+    """A worker's client whose requests to some paths get lost."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self.get = client.get
+        self.lost: set[str] = set()
+        self.claims = 0
+
+    async def post(self, path: str, body: Any = None, **options: Any) -> Any:
+        if path in self.lost:
+            raise Unreachable("the link is cut", "unknown")
+        self.claims += path == "/work/claim"
+        return await self._client.post(path, body, **options)
+
+
+@pytest.mark.parametrize("ends_meanwhile", [False, True])
+async def test_a_worker_that_was_cut_off_runs_its_item_once_even_if_its_claims_arrive_first(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_meanwhile: bool
+) -> None:
+    monkeypatch.setattr("ringraft.worker.runtime.RENEWALS_PER_LEASE", 10)
+    link: Any = Link(client)
+    await client.post("/work/add", {"work_type": "wait", "work_id": "a", "until": str(tmp_path / "go")})
+    async with working(link, tmp_path / "w1", Config(WORKLOADS, lease_s=1.0, slots=2)) as worker:
+        first = await item_when(client, "a", lambda item: item["progress"] and item["lease"])
+        link.lost = {"/work/renew", "/work/reclaim", "/work/complete"}
+        await item_when(client, "a", lambda item: item["state"] == "PENDING")
+        if ends_meanwhile:
+            (tmp_path / "go").touch()
+            await until(lambda: not worker.status()["running"])
+        claims = link.claims
+        await until(lambda: link.claims >= claims + 2)
+        link.lost = set()
+        if not ends_meanwhile:
+            again = await item_when(client, "a", lambda item: item["state"] == "RUNNING")
+            assert (again["attempt"], again["history"], again["error"]) == (0, [], None)
+            assert alive(first["progress"]["pid"])
+            (tmp_path / "go").touch()
+        done = await finished(client, "a")
+        assert (done["state"], done["history"][-1]["token"]) == ("COMPLETED", first["lease"]["token"])
+        assert worker.status()["claimed"] == 1

@@ -150,7 +150,10 @@ class Copies(RuleBasedStateMachine):
 
     def copy(self, lease, node):
         copy = copy_of(self.leader, lease, node)
-        assert bool(copy) == (self.running[lease[0]] == [lease] and self.nodes[lease] != node)
+        is_wanted = self.running[lease[0]] == [lease] and self.nodes[lease] != node
+        if is_wanted and (retries := self.leader.tables.items[lease[0]].spec.retries) is not None:
+            is_wanted = node not in retries.avoided
+        assert bool(copy) == is_wanted
         if copy:
             self.note(copy, node)
 

@@ -98,7 +98,8 @@ def test_a_gang_waits_for_the_state_and_reserves_no_worker_meanwhile():
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "claim", "completion", "import"])
-def test_a_late_completion_counts_only_if_the_state_was_left_alone(meanwhile):
+@pytest.mark.parametrize("reclaims", [False, True])
+def test_a_late_completion_counts_only_if_the_state_was_left_alone(meanwhile, reclaims):
     queue = with_trainings("a")
     token = claim(queue)["a"]
     queue.done(ops.Tick(), EXPIRY_MS)
@@ -108,6 +109,9 @@ def test_a_late_completion_counts_only_if_the_state_was_left_alone(meanwhile):
     elif meanwhile != "nothing":
         other = claim(queue, "w2")["b"]
         assert meanwhile == "claim" or complete(queue, "b", other, 2) == "done"
+    if reclaims:
+        assert code(queue.do(ops.Reclaim("a", token))) == ("done" if meanwhile == "nothing" else "wrong_state")
+        assert meanwhile != "nothing" or claim(queue, "w2") == {}
     expected = {"nothing": ("done", 1), "claim": ("conflict", None)}.get(meanwhile, ("conflict", 2))
     assert (complete(queue, "a", token, 1), state_of(queue)) == expected
 
