@@ -85,7 +85,7 @@ def test_no_lease_is_granted_while_another_is_active(steps: list[tuple[str, int,
             lives_until_ms = queue.log_ms + LEASE_MS
         elif verb in ("release", "fail") and isinstance(outcome, Done):
             lives_until_ms = 0
-        holds = queue.item("a")["lease"] is not None
+        holds = (queue.machine.item("a") or {}).get("lease") is not None  # A completed item retires.
         assert not holds or queue.log_ms < lives_until_ms
 
 

@@ -1,4 +1,4 @@
-"""A worker on a disk of 32 MiB gives up its caches before it refuses work."""
+"""A worker on a disk of 64 MiB gives up its caches before it refuses work."""
 
 import os
 import subprocess
@@ -22,15 +22,15 @@ BUILT_IN = Executors(offered={"stage": Executor("stage", entry_point="workloads:
 @pytest.fixture
 def disk(tmp_path):
     (disk := tmp_path / "data").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m,mode=700", "tmpfs", disk], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "tmpfs", disk], check=True)
     yield disk
     subprocess.run(["umount", "--lazy", disk], check=True)
 
 
 @pytest.fixture
 async def add(disk, make, cluster, tmp_path):
-    """Start a worker that needs 6 MiB to claim. Returns a function that adds an item, and returns its setup's file."""
-    await make(Config(allow_code=True, disk_free_min_gb=6 / 1024), built_in=BUILT_IN).start()
+    """Start a worker that needs 12 MiB to claim. The function adds an item, and returns its setup's file."""
+    await make(Config(allow_code=True, disk_free_min_gb=12 / 1024), built_in=BUILT_IN).start()
 
     def add_item(work_id, version, script="test -s engine"):
         (source := tmp_path / work_id).mkdir()
@@ -56,11 +56,11 @@ async def completed(cluster, work_id):
 async def test_older_setups_make_room_for_newer_ones_unless_an_item_uses_them(disk, add, cluster, tmp_path):
     engines = [add("long", 0, f"until test -e {tmp_path}/go; do sleep 0.1; done")]
     await until(lambda: cluster.state("long") == "RUNNING")
-    for version in range(1, 8):
+    for version in range(1, 12):
         engines.append(add(f"v{version}", version))
         await completed(cluster, f"v{version}")
-        await until(lambda: free_bytes(disk) >= 8 * MIB)
-    assert [engines[version].exists() for version in (0, 1, 7)] == [True, False, True]
+        await until(lambda: free_bytes(disk) >= 16 * MIB)
+    assert [engines[version].exists() for version in (0, 1, 11)] == [True, False, True]
     add("again", 1)
     await completed(cluster, "again")
 
@@ -70,8 +70,8 @@ async def test_the_newest_setup_and_a_trainers_state_go_before_claims_stop(disk,
     await completed(cluster, "a")
     (state := disk / "files/states/nim_2p").mkdir(parents=True)
     (state / "weights").write_bytes(bytes(2 * MIB))
-    (disk / "other").write_bytes(bytes(23 * MIB))
-    await until(lambda: free_bytes(disk) >= 8 * MIB)
+    (disk / "other").write_bytes(bytes(47 * MIB))
+    await until(lambda: free_bytes(disk) >= 16 * MIB)
     assert not engine.exists() and not state.exists()
     add("b", 1)
     await completed(cluster, "b")
