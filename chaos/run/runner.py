@@ -366,7 +366,7 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
     """Return the plan's client workloads. ``upgrade`` and ``membership`` only add faults."""
     made: dict[str, Callable[[], Workload]] = {
         "queue": Queue,
-        "zombies": Zombies,
+        "zombies": lambda: Zombies(reclaims="upgrade" not in plan.workloads),
         "locks": lambda: Locks(rate_max=rate_max),
         "copies": lambda: Copies(rate_max),
         "selfplay": SelfPlay,

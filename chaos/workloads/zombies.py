@@ -31,7 +31,7 @@ class Zombie(Caller):
         """Add one item for the zombies."""
         await self.call("add", {"work_type": ZOMBIE_WORK_TYPE, "max_attempts": ATTEMPTS}, is_keyed=True)
 
-    async def run(self) -> None:
+    async def run(self, *, reclaims: bool) -> None:
         """Run until submission stops."""
         while self.context.is_submitting:
             answer = await self.call("claim", claim(self.name, 1, (ZOMBIE_WORK_TYPE,)), is_keyed=True)
@@ -42,7 +42,7 @@ class Zombie(Caller):
                 await self._renew_late(*held[0])
             if held:
                 await self.context.sleep(LEASE_S * self.rng.uniform(*SLEEP_LEASES))
-            if held and self.rng.random() < 0.3:
+            if held and reclaims and self.rng.random() < 0.3:
                 await self._reclaim(*held[0])
             for work_id, token in held:
                 await self._submit_late(work_id, token)
@@ -76,7 +76,9 @@ class Zombie(Caller):
 class Zombies:
     """A group of zombies that runs beside the queue workload."""
 
-    def __init__(self, count: int = 8) -> None:
+    def __init__(self, count: int = 8, *, reclaims: bool) -> None:
+        """``reclaims`` needs voters that have the route. The 404 of an older one would read as a lost item."""
+        self._reclaims = reclaims
         self._count = count
 
     async def run(self, context: WorkloadContext) -> None:
@@ -86,7 +88,7 @@ class Zombies:
             await zombie.add_item()
         async with asyncio.TaskGroup() as group:
             for zombie in zombies:
-                group.create_task(zombie.run())
+                group.create_task(zombie.run(reclaims=self._reclaims))
 
     def owns(self, work_id: str) -> bool:
         return False
