@@ -215,10 +215,32 @@ def _by_token(**more: Field) -> Object:
     )
 
 
+def _claim(limits: Limits) -> Object:
+    lease_s = Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)
+    return Object(
+        {
+            "node_id": Field(NODE_ID, "The node that will run the items.", required=True),
+            "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "Claim only these types. Default: all."),
+            "max_items": Field(Nullable(Integer(1, limits.claim_items_max)), "Default: 1."),
+            "lease_s": Field(Nullable(lease_s), "Lease duration without a renewal. Default: 30."),
+            "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "Seconds to wait for an item.", refers=True),
+            "capabilities": Field(Nullable(CAPABILITIES), "The node's total resources. Default: the registered ones."),
+            "games": Field(Nullable(GAMES), "Claim only these games. Default: those the node declared, or any."),
+            "unit_s": Field(
+                Nullable(Map(TIMEOUT_S, PACES_MAX, NAME)),
+                "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
+            ),
+            "held": Field(
+                Nullable(Array(ID, HELD_ITEMS_MAX)),
+                "The items that the node still runs. If such a lease has expired, the claim is a `conflict`.",
+            ),
+        }
+    )
+
+
 def bodies(limits: Limits) -> dict[str, Object]:
     """The body schema of each verb, bounded by ``limits``."""
     completion = _completion(limits)
-    lease_s = Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)
     exited = Field(Nullable(Boolean()), "True once the program has exited. Its CPUs, memory and GPUs are then free.")
     waiting = Field(Nullable(String(WAITING_CHARS_MAX)), "Why the worker cannot go on. An empty text clears it.")
     renewal = _by_token(progress=Field(Anything(), "At most 64 KiB."), has_exited=exited, waiting=waiting).fields
@@ -228,26 +250,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
         "add_batch": Object(
             {"items": Field(Array(item_object(limits, is_open=False), limits.batch_items_max, 1), required=True)}
         ),
-        "claim": Object(
-            {
-                "node_id": Field(NODE_ID, "The node that will run the items.", required=True),
-                "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "Claim only these types. Default: all."),
-                "max_items": Field(Nullable(Integer(1, limits.claim_items_max)), "Default: 1."),
-                "lease_s": Field(Nullable(lease_s), "Lease duration without a renewal. Default: 30."),
-                "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "Seconds to wait for an item.", refers=True),
-                "capabilities": Field(Nullable(CAPABILITIES),
-                                      "The node's total resources. Default: the registered ones."),
-                "games": Field(Nullable(GAMES), "Claim only these games. Default: those the node declared, or any."),
-                "unit_s": Field(
-                    Nullable(Map(TIMEOUT_S, PACES_MAX, NAME)),
-                    "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
-                ),
-                "held": Field(
-                    Nullable(Array(ID, HELD_ITEMS_MAX)),
-                    "The items that the node still runs. If such a lease has expired, the claim is a `conflict`.",
-                ),
-            }
-        ),
+        "claim": _claim(limits),
         "start": _by_token(),
         "renew": Object(
             {

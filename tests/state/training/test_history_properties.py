@@ -18,6 +18,7 @@ EVENTS = {
     "NODE_DISTRUSTED",
     "WORK_RELEASED",
     "WORK_COPIED",
+    "WORK_RECLAIMED",
 }
 
 
