@@ -1,4 +1,7 @@
-"""The pages of a run with 3,000 generations, each played by 50 workers. ``-s`` shows their times."""
+"""The pages of a run with 3,000 generations, each played by 50 workers. ``-s`` shows their times.
+
+The empty page of campaigns gives the time that any page takes.
+"""
 
 import json
 import time
@@ -46,6 +49,15 @@ def records_of_run(viewer_file, now_ms):
     return records
 
 
+async def open_timed(page, url, drawn):
+    await page.open("about:blank")
+    begun_s = time.monotonic()
+    begun_cpu_s = time.process_time()
+    await page.open(url)
+    await page.until(f"document.querySelector('{drawn}') !== null")
+    return f"opened in {time.monotonic() - begun_s:.2f} s, with {time.process_time() - begun_cpu_s:.2f} s of CPU"
+
+
 @needs_chromium
 @pytest.mark.long
 async def test_a_long_run_shows_its_statistics_and_the_games_of_its_oldest_generations(tmp_path):
@@ -67,12 +79,9 @@ async def test_a_long_run_shows_its_statistics_and_the_games_of_its_oldest_gener
         state_bytes = sum(map(len, machine.snapshot()))
         print(f"the state has {state_bytes / 1e6:.0f} MB")
         assert state_bytes < 10_000 * GENERATIONS
-        for path, drawn in {f"training/{CONFIG}": ".stat canvas", f"generation/{CONFIG}/2": ".board .stone"}.items():
-            for _ in range(5):
-                await page.open("about:blank")
-                begun_s = time.monotonic()
-                await page.open(f"{node.url}/#/{path}")
-                await page.until(f"document.querySelector('{drawn}') !== null")
-                print(f"{path} opened in {time.monotonic() - begun_s:.2f} s")
+        pages = {"campaigns": ".page", f"training/{CONFIG}": ".stat canvas", f"generation/{CONFIG}/2": ".board .stone"}
+        for path, drawn in pages.items():
+            for _ in range(3):
+                print(path, await open_timed(page, f"{node.url}/#/{path}", drawn))
             await page.screenshot(tmp_path / f"{path.partition('/')[0]}.png")
         assert "49\nmean of 82,000 games" in await page.text("#summary")

@@ -73,7 +73,7 @@ def dev(tmp_path_factory):
 def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev):
     sizes = ("num_games=200", "games_per_item=50", "judge_games=100", "final_games=200", "seed=1")
     with dev.begin("loop", "start", "board_type=nim", "generations=3", *sizes, "--wait", "--json") as loop:
-        eventually(lambda: dev.items("state=COMPLETED&work_type=selfplay"))
+        eventually(lambda: any(item["group"] for item in dev.items("state=COMPLETED&work_type=selfplay")))
         dev.run("dev", "kill", "leader")
         dev.run("dev", "kill", "w1")
         eventually(lambda: all(call(url, "GET", "/readyz").status == 200 for url in dev.urls))
@@ -89,7 +89,11 @@ def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev)
 
     for url in dev.urls:
         call(url, "GET", "/work/status?consistency=linearizable").ok()
-    [best] = json.loads(dev.run("model", "list", "--json"))["items"]
+    moves = [len(json.loads(line)) - 1 for file in files for line in file.read_text().splitlines()]
+    for url in dev.urls:
+        stats = call(url, "GET", "/training/progress?config=nim&consistency=linearizable").ok()["stats"]
+        assert sum(row["games"] * row["means"]["moves"] for row in stats) == pytest.approx(sum(moves))
+    [best] = [row for row in json.loads(dev.run("model", "list", "--json"))["items"] if row["model"]]
     assert (best["config"], best["model"]) == ("nim_2p", report["best"])
     first = report["history"][0]["model"]
 
@@ -103,6 +107,9 @@ def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev)
 
 
 def test_a_restored_dev_cluster_runs_the_games_of_the_backup(dev):
+    played = {"work_type": "selfplay", "board_type": "nim", "num_games": 2, "game_dataset": {"name": "saved"}}
+    work_id = call(dev.urls[0], "POST", "/work/add", played).ok()["work_id"]
+    eventually(lambda: dev.get(f"/work/item/{work_id}")["state"] == "COMPLETED")
     dev.run("backup", "create", "b", "--files", "copies")
     port = free_ports(1)[0]
     place = ("--data-dir", "c/n1", "--node-id", "n1", "--bind", f"127.0.0.1:{port}", "--cluster-id", "copy")
@@ -115,6 +122,9 @@ def test_a_restored_dev_cluster_runs_the_games_of_the_backup(dev):
             path = f"/work/item/{call(url, 'POST', '/work/add', body).ok()['work_id']}"
             eventually(lambda: call(url, "GET", path).body.get("finished_at"))
             assert call(url, "GET", path).body["state"] == "COMPLETED"
+            [sampled] = call(url, "GET", "/models/nim:saved/records").ok()["items"]
+            assert call(url, "GET", f"/training/viewer/{sampled['artifacts'][0]['sha256']}").ok()["games"]
+            assert call(url, "GET", "/training/progress?config=nim:saved").ok()["stats"][0]["games"] == 2
         finally:
             copy.terminate()
 

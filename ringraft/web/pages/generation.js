@@ -100,7 +100,7 @@ export function view(loaded, { path: [, config, given], params }) {
   const previous = neighbours.find((row) => row.generation < generation);
   const next = neighbours.find((row) => row.generation > generation);
   const badges = [details?.is_best && badge("Best", "green"), details?.is_abandoned && badge("Abandoned", "amber")];
-  const links = viewable.map((file) => [sourceOf(file), hrefWith({ file: file.sha256, game: null }), file === chosen]);
+  const links = viewable.map((file, index) => [[muted(index + 1), sourceOf(file)], hrefWith({ file: file.sha256, game: null }), file === chosen]);
   return [
     h(
       "div",
