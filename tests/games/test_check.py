@@ -7,7 +7,7 @@ from argparse import Namespace
 import pytest
 
 from ringraft.cli.main import main
-from ringraft.games import manifest
+from ringraft.games import check, manifest
 
 
 @pytest.fixture
@@ -233,3 +233,17 @@ def test_the_setup_gets_its_secrets_and_its_files_must_be_in_the_bundle(cli, tmp
     (tmp_path / "lock").touch()
     monkeypatch.setenv("KEY", "5e1f0c9b77d2")
     assert "got ***" in cli("check", tmp_path, "--json")[1]
+
+
+def test_the_file_for_the_viewer_is_checked_and_never_trained_on(tmp_path):
+    (tmp_path / "game.yaml").write_text(
+        'name: g\nselfplay: {command: [sh, play.sh, "{out}"]}\ntrain: {command: [sh, train.sh, "{out}", "{files}"]}\n'
+    )
+    (tmp_path / "play.sh").write_text(
+        """mkdir $1/deep; echo a > $1/deep/.games; echo [] > $1/games.viewer.jsonl; echo '{"stats": {"moves": "9"}}'"""
+    )
+    (tmp_path / "train.sh").write_text("test $# = 2 && grep a $2 > $1/model")
+    report = check.check(tmp_path, check.Options(print, print, 2, {}))
+    assert {step.state for step in report.steps} == {"ok"}
+    assert any("games.viewer.jsonl: line 1" in warning for warning in report.warnings)
+    assert any("moves" in warning and "not plotted" in warning for warning in report.warnings)
