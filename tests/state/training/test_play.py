@@ -131,8 +131,10 @@ def test_the_records_of_the_first_items_and_matches_stay_after_their_items(queue
 def test_a_sample_has_the_file_for_the_viewer_and_then_the_smallest_that_fit(queue):
     large = record_file(VIEWER_FILE, play.BYTES_MAX - 25)
     selfplay(queue, 1, records=[record_file("log", 20), record_file("sgf"), large])
-    selfplay(queue, 1, records=[record_file(str(number)) for number in range(20)])
-    assert sampled(queue, 1) == [[VIEWER_FILE, "sgf"], list(map(str, range(play.FILES_MAX)))]
+    for number in (1, 2):
+        selfplay(queue, number, records=[record_file(str(name)) for name in range(20)])
+    assert sampled(queue, 1) == [[VIEWER_FILE, "sgf"], ["0"]]
+    assert sampled(queue, 2) == [list(map(str, range(play.FILES_MAX)))]
 
 
 def test_old_generations_are_thinned_out_and_a_deleted_dataset_keeps_nothing(monkeypatch):

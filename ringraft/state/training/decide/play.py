@@ -30,8 +30,9 @@ MATCH = "evaluation"
 ITEMS_MAX = 2
 """The self-play items in a generation's sample, and likewise its matches."""
 FILES_MAX = 8
-BYTES_MAX = 1 << 20
-"""Both limits are for one item. So 3,000 generations keep at most 12 GiB."""
+"""For one item."""
+BYTES_MAX = 4 << 20
+"""For those items together: the records of a few hundred long games. 3,000 generations keep at most 24 GiB."""
 NAME_CHARS_MAX = 128
 RECENT_GENERATIONS = 5000
 OLDER_STRIDE = 10
@@ -80,9 +81,11 @@ def _with_sampled(
     new = item.spec.new
     name = (key_of(new), number)
     sampled = tables.samples[name].items if name in tables.samples else ()
-    if sum(other.work_type == new.work_type for other in sampled) >= ITEMS_MAX:
+    of_stage = [other for other in sampled if other.work_type == new.work_type]
+    if len(of_stage) >= ITEMS_MAX:
         return {}
-    files = _record_files(unpacked(end.artifacts), data)
+    room = BYTES_MAX - sum(file.size_bytes for other in of_stage for file in other.files)
+    files = _record_files(unpacked(end.artifacts), data, room)
     if not files:
         return {}
     assert item.grant is not None
@@ -90,8 +93,8 @@ def _with_sampled(
     return {("sample", name): SampleRecord(*name, (*sampled, added))}
 
 
-def _record_files(artifacts: Any, data: set[bytes]) -> tuple[SampledFile, ...]:
-    """Choose the files that fit the limits: those for the viewer, and then the smallest."""
+def _record_files(artifacts: Any, data: set[bytes], room: int) -> tuple[SampledFile, ...]:
+    """Choose the files that fit ``room`` bytes: those for the viewer, and then the smallest."""
     files = []
     for artifact, sha256 in stored_artifacts(artifacts):
         name = artifact.get("name")
@@ -99,7 +102,6 @@ def _record_files(artifacts: Any, data: set[bytes]) -> tuple[SampledFile, ...]:
         if sha256 not in data and isinstance(name, str) and type(size) is int and size > 0:
             files.append(SampledFile(name[-NAME_CHARS_MAX:], sha256, size))
     chosen: list[SampledFile] = []
-    room = BYTES_MAX
     for file in sorted(files, key=lambda file: (not is_viewer_file(file.name), file.size_bytes)):
         if file.size_bytes <= room and len(chosen) < FILES_MAX:
             chosen.append(file)
