@@ -21,7 +21,7 @@ def check(history: History, finals: Sequence[FinalState], games: int, rate_max: 
 
 def _counted_once(finals: Sequence[FinalState], games: int) -> Iterator[Violation]:
     for state in finals:
-        played = sum(item["result"].get("games", 0) for item in state.items.values() if item["state"] == "COMPLETED")
+        played = sum(item["config"]["num_games"] for item in state.items.values() if item["state"] == "COMPLETED")
         if played != games:
             message = f"the loop counts {games} games, but its completed items on {state.node} have {played}"
             yield Violation("double_completion" if games > played else "lost_completion", message)

@@ -29,10 +29,10 @@ RELEASE_SHARE = 0.1
 
 
 class Player(Caller):
-    """Runs the loop's self-play. Its trainings ask for more games, so the loop needs no model."""
+    """Runs the loop's self-play. It reports no data, so the loop never trains, and always waits for its games."""
 
     async def run(self) -> None:
-        body = claim(self.name, 1, ("selfplay", "training")) | {"capabilities": LABELS}
+        body = claim(self.name, 1, ("selfplay",)) | {"capabilities": LABELS}
         while self.context.is_submitting:
             answer = await self.call("claim", body, is_keyed=True)
             for item in answer["items"] if answer else ():
@@ -41,9 +41,6 @@ class Player(Caller):
     async def _run_item(self, item: Mapping[str, Any]) -> None:
         token = item["lease"]["token"]
         lease = {"work_id": item["work_id"], "token": token}
-        if item["work_type"] == "training":
-            await self.call("complete", lease | {"result": {"model": None, "token": token}})
-            return
         [delay_s] = self.rng.choices(list(DELAYS_S), list(DELAYS_S.values()))
         await self.context.sleep(delay_s)
         await self.call("start", lease)
@@ -51,7 +48,7 @@ class Player(Caller):
         if self.rng.random() < RELEASE_SHARE:
             await self.call("release", lease)
         else:
-            await self.call("complete", lease | {"result": {"games": 1, "sha256": f"{token:064x}"}})
+            await self.call("complete", lease | {"result": {"token": token}})
 
 
 class Copies:

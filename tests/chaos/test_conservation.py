@@ -192,11 +192,11 @@ def test_a_loop_s_item_may_have_two_runs_and_one_result() -> None:
         return op(token, "claim", {"node_id": f"w{token}"}, {"items": [{"work_id": "a", "lease": {"token": token}}]})
 
     def finish(token: int) -> Op:
-        body = {"work_id": "a", "token": token, "result": {"games": 1, "by": token}}
+        body = {"work_id": "a", "token": token, "result": {"by": token}}
         return op(10 + token, "complete", body, {"status": "completed"})
 
     def broken(*more: Op, games: int = 1, winner: int = 2) -> set[str]:
-        items = {"a": {"state": "COMPLETED", "result": {"games": 1, "by": winner}}}
+        items = {"a": {"state": "COMPLETED", "config": {"num_games": 1}, "result": {"by": winner}}}
         history = History([grant(1), grant(2), *more, finish(2)])
         return {found.rule for found in copies.check(history, [FinalState("n1", 1, "", items, {})], games)}
 
