@@ -4,7 +4,7 @@ A free worker gets a copy of an item that its loop waits for, if the item is ove
 that the copy should end first. The first result counts, and nothing is stopped before there is one.
 
 An item that seems to hang gets a copy even if nothing waits for it. And a new worker with nothing to do gets a copy of
-some games, because it would otherwise never be measured.
+some games, because it would otherwise never be measured. Such trials run one at a time.
 """
 
 from __future__ import annotations
@@ -77,8 +77,14 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
             trials += items
     chosen = _allowed(tables, behind, worker)[: claim.max_items]
     if not chosen and trials and not tables.is_busy(worker) and not could_claim(tables, claim):
-        return _allowed(tables, trials, worker)[:1]
+        return [] if _has_trial(tables) else _allowed(tables, trials, worker)[:1]
     return chosen
+
+
+def _has_trial(tables: Tables) -> bool:
+    """Whether a worker that has played nothing yet runs a copy. Otherwise a large idle fleet plays everything twice."""
+    second_runs = (copy for copy in tables.copies.values() if copy.work_type == SELFPLAY and not copy.was_first)
+    return any(not speeds.self_play_of(tables, copy.holder) for copy in second_runs)
 
 
 def _is_active(tables: Tables, item: Item) -> bool:

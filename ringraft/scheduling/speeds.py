@@ -6,7 +6,7 @@ Workers are compared by self-play, whose items are alike. Node ids are in lower 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from statistics import median
+from statistics import geometric_mean, median
 from typing import Final, NamedTuple
 
 from ringraft.state.legacy import speeds as legacy_speeds
@@ -17,9 +17,10 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.runs import SELFPLAY, size_of
 
 SLOWER: Final = 1.5
-"""A worker is slower than another if even its best recent run took this many times the other's worst."""
+"""A worker is slower than another if its recent runs took this many times as long on average."""
 SLOWER_AT_FIRST: Final = 2
-"""The same while either has only one run, which shows nothing of how its times vary."""
+RUNS_MIN: Final = 4
+"""The same while either has fewer runs than this, because equal workers' single runs differ too."""
 HOUR_MS: Final = 3_600_000
 
 
@@ -76,11 +77,14 @@ def plays(tables: Tables, node_id: str) -> bool:
 
 
 def compare(runs: Sequence[Run], others: Sequence[Run]) -> float:
-    """How many times as long ``runs`` took as ``others``; 1 unless they are clearly slower."""
-    least = SLOWER if len(runs) > 1 and len(others) > 1 else SLOWER_AT_FIRST
-    if min(run.game_ms for run in runs) < least * max(run.game_ms for run in others):
-        return 1
-    return game_ms(runs) / game_ms(others)
+    """How many times as long ``runs`` took as ``others``; 1 unless they are clearly slower.
+
+    With the geometric mean, one run that stalled or was lucky does not hide a difference.
+    """
+    ratio = geometric_mean([run.game_ms for run in runs]) / geometric_mean([run.game_ms for run in others])
+    ratio = round(ratio, 6)  # Logarithms leave a ratio such as 2 inexact.
+    least = SLOWER if min(len(runs), len(others)) >= RUNS_MIN else SLOWER_AT_FIRST
+    return ratio if ratio >= least else 1
 
 
 def slowness(tables: Tables, variant: str, node_id: str, other: str) -> float:

@@ -120,10 +120,11 @@ def test_a_new_idle_worker_gets_one_copy_and_is_measured_although_it_loses():
     leader = measured(2, old=1)
     held = leader.start("old", count=2)
     [trial] = leader.start("new", count=2)
-    assert not leader.start("new")
+    assert not leader.start("new") and not leader.start("next")
     leader.finish(held[0], 1)
     leader.advance(2)
     assert leader.finish(trial) == "already_final" and speeds.slowness(leader.tables, HEX, "new", "old") == 3
+    assert leader.start("next")
 
 
 @pytest.mark.parametrize(("holder", "limit"), [("new", copies.FIRST_RUN_MS / ITEM_MS), ("a", copies.HUNG)])

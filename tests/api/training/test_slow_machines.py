@@ -189,8 +189,8 @@ async def test_trials_cost_little_where_the_fast_machine_has_room_for_every_roun
 
 
 async def test_a_fast_machine_that_is_added_gets_the_loop_although_the_slow_one_has_room(tmp_path):
-    run = await run_loop(tmp_path, "with an end", {"slow": (16, 5)}, {"fast": (16, 1)}, generations=21)
-    assert {one.node for one in run.completed[-20:] if one.item["work_type"] != "plan"} == {"fast"}
+    run = await run_loop(tmp_path, "with an end", {"slow": (16, 5)}, {"fast": (16, 1)}, generations=3)
+    assert {one.node for one in run.completed if (one.item["origin"]["generation"] or 0) > 1} == {"fast"}
     assert run.tables.datasets[KEY].trainer == "fast"
 
 
@@ -280,4 +280,19 @@ async def test_fifty_equal_machines_throw_little_match_time_away(tmp_path, kind,
 
     wasted = {stage: time_ms(run.lost, stage) / time_ms(run.lost + run.completed, stage) for stage in STAGES}
     print(kind, more, wasted)
-    assert wasted["evaluation"] < 0.02
+    assert wasted["evaluation"] < 0.02 and wasted["selfplay"] < 0.25
+
+
+@pytest.mark.parametrize("seed", by_tier([1], long=range(4)))
+@pytest.mark.parametrize("slower", [2, 3])
+async def test_times_that_vary_do_not_hide_a_slow_machine(tmp_path, slower, seed):
+    class Noisy(Varying):
+        def took_ms(self, item, node):
+            factor = random.Random(f"{item['work_id'].partition('.')[2]}{seed}").uniform(0.6, 1.4)
+            return round(GAME_MS * item["config"].get("num_games", 20) * factor * self.machines[node][1])
+
+    fields = {"score": ROUT, "fleet": Noisy, "num_games": 160}
+    alone = await run_loop(tmp_path, "with an end", FAST, **fields)
+    both = await run_loop(tmp_path, "with an end", FAST | {"slow": (4, slower)}, **fields)
+    print(slower, seed, both.now_ms / alone.now_ms)
+    assert both.now_ms <= 1.1 * alone.now_ms
