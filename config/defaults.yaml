@@ -176,6 +176,8 @@ worker:
   memory_percent_max: 95   # memory use of the machine or container
   gpu_celsius_max: 92      # temperature of the hottest GPU; GPUs throttle a little above 80
   gpu_errors_max: 0        # uncorrected ECC errors of a GPU since its driver was loaded
+  gpu_try_cuda: true       # offer a GPU only while CUDA works on it; false for machines whose programs use only OpenCL or Vulkan
+  gpu_foreign_percent_max: 50  # a GPU is not offered while other processes hold more of its memory; null: no check
   user: null               # user that programs run as; needs a root worker; null: the worker's user, which can read the worker's credentials
   groups: auto             # a cgroup per item, with the next three limits: auto (if available), required (else refuse to start) or never
   item_memory_gb: null     # memory limit of one item; null: 90 % of the machine's memory

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import click
 
+from chaos.providers.driver import COMPILER, GpuFault
 from chaos.providers.market import MODELS, Market
 from chaos.providers.server import stand_in
 
@@ -22,11 +23,26 @@ from chaos.providers.server import stand_in
 @click.option("--fault-rate", type=click.FloatRange(0, 1), default=0.0, help="The share of failing calls and hosts.")
 @click.option("--list-delay-s", type=click.FloatRange(0), default=0.0, help="How late a new machine is listed.")
 @click.option("--lose-after-s", type=click.FloatRange(1), help="Take each machine away at this age.")
+@click.option(
+    "--gpu-fault",
+    "gpu_faults",
+    type=click.Choice(["none", *map(str, GpuFault)]),
+    multiple=True,
+    help="The fault of the first machine's GPU. Repeat it for the next machines.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON lines.")
 def main(
-    provider: str, port: int, fault_rate: float, list_delay_s: float, lose_after_s: float | None, as_json: bool
+    provider: str,
+    port: int,
+    fault_rate: float,
+    list_delay_s: float,
+    lose_after_s: float | None,
+    gpu_faults: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Serve a stand-in for a provider until Ctrl-C. Its machines are processes on this one, with made-up GPUs."""
+    if gpu_faults and COMPILER is None:
+        raise click.UsageError("--gpu-fault needs a C compiler named cc; install gcc")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with (
@@ -34,6 +50,7 @@ def main(
             stand_in(provider, Path(directory), port=port) as server,
         ):
             server.market.fault_rate, server.market.list_delay_s = fault_rate, list_delay_s
+            server.market.gpu_faults.extend(None if one == "none" else GpuFault(one) for one in gpu_faults)
             text = (
                 f"Start every voter with\n  {shlex.join(server.flags)}\n"
                 f"GPUs for rent: {', '.join(model.vast_name for model in MODELS)}\n"

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
+from chaos.providers.driver import COMPILER, Driver, GpuFault, build
 from ringraft.pools.providers.rest import STAND_IN_KEY_PREFIX
 
 PASSED_VARIABLES = ("PATH", "LANG", "PIP_", "SSL_CERT_", "REQUESTS_CA_BUNDLE")
@@ -102,6 +103,7 @@ class Rental:
     made_s: float = 0.0
     ended_s: float | None = None
     process: subprocess.Popen[bytes] | None = None
+    driver: Driver | None = None
 
 
 class Market:
@@ -139,6 +141,8 @@ class Market:
         self.random = random.Random(0)
         self.environment: dict[str, str] = {}
         """More variables of every machine."""
+        self.gpu_faults: deque[GpuFault | None] = deque()
+        """The fault of the first card of each of the next machines."""
         self._faults: defaultdict[str, deque[Fault | None]] = defaultdict(deque)
         self._ids = itertools.count(7001)
 
@@ -170,6 +174,11 @@ class Market:
             return
         home = self.directory / str(rental.id)
         home.mkdir(parents=True)
+        if COMPILER is not None and rental.gpu_count:
+            libraries, model = build(self.directory / "driver"), rental.model
+            rental.driver = Driver(libraries, home / "cards", model.driver_name, model.vram_gb, rental.gpu_count)
+            rental.driver.set(self.gpu_faults.popleft() if self.gpu_faults else None)
+            variables = {**variables, **rental.driver.environment}
         words = [*words[:-1], _adapted(words[-1], rental, self.directory / "shared")]
         environment = {name: value for name, value in os.environ.items() if name.startswith(PASSED_VARIABLES)}
         environment["HOME"] = str(home)
@@ -206,14 +215,16 @@ class Market:
 
 
 def _adapted(script: str, rental: Rental, shared: Path) -> str:
-    """Let a pool's start command declare the GPUs, and install the release once for all machines.
+    """Let a pool's start command install the release once for all machines.
 
-    A worker trusts declared GPUs where NVIDIA's library is missing.
+    A machine without the driver's stand-in declares its GPUs, which a worker trusts where NVIDIA's library is missing.
     """
     key = "worker.capabilities="
     given = [word.removeprefix(key) for word in shlex.split(script) if word.startswith(key)]
     if not given:
         return script
+    if rental.driver is not None:
+        return f"{script} {shlex.join(['--dir', str(shared)])}"
     gpus = [{"name": rental.model.driver_name, "vram_gb": rental.model.vram_gb}] * rental.gpu_count
     capabilities = json.dumps(json.loads(given[-1]) | {"gpus": gpus})
     return f"{script} {shlex.join(['--set', key + capabilities, '--dir', str(shared)])}"

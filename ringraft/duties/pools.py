@@ -22,9 +22,10 @@ from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
-from ringraft.membership.base import Member, MemberState, health_faults
+from ringraft.membership.base import GPU_FAULT_KEY, Member, MemberState, health_faults
 from ringraft.pools import accounts, growth, lifecycle, pacing, status
 from ringraft.pools.accounts import Listing
+from ringraft.pools.delivery import shortfall
 from ringraft.pools.demand import Peak, RunTimes
 from ringraft.pools.document import micros, pool_of
 from ringraft.pools.growth import Growth, Market, Rental, Verdict
@@ -118,6 +119,7 @@ class _Term:
     pools: dict[str, _Watch] = field(default_factory=dict)
     campaigns: dict[ShapeKey, tuple[float, int]] = field(default_factory=dict)
     unwell: dict[str, tuple[str, int]] = field(default_factory=dict)
+    lacking: dict[str, tuple[str, int]] = field(default_factory=dict)
     deletions: dict[str, Poll] = field(default_factory=dict)
     released_ms: dict[str, int] = field(default_factory=dict)
     creating: dict[str, str] = field(default_factory=dict)
@@ -237,7 +239,14 @@ class Pools(Duty):
                 # Whoever has changed or resumed the pool may also have mended the access.
                 if (poll := term.sites[record.order.site].poll).error is not None:
                     poll.ended_ms = None
-        faults = health_faults(self._members())
+        members = self._members()
+        faults = health_faults(members)
+        causes = {name: text for name, text in faults.items() if "GPU" in text} | health_faults(members, GPU_FAULT_KEY)
+        term.lacking = {
+            name: (causes.get(name, ""), term.lacking.get(name, ("", now_ms))[1])
+            for name, machine in tables.machines.items()
+            if shortfall(tables, machine)
+        }
         term.unwell = {name: (text, term.unwell.get(name, ("", now_ms))[1]) for name, text in faults.items()}
         term.deletions = {name: one for name, one in term.deletions.items() if name in tables.machines}
         term.released_ms = {name: at_ms for name, at_ms in term.released_ms.items() if name in tables.machines}
@@ -278,7 +287,7 @@ class Pools(Duty):
             watch.wanted_ms, watch.peak.highest(now_ms / 1000, idle_s),
             ignored={one.requirements for one in waiting if one.is_ignored},
             gathering={one.requirements for one in waiting if one.gang_size}, creating=term.creating,
-            released_ms=term.released_ms,
+            released_ms=term.released_ms, lacking=term.lacking,
         )  # fmt: skip
 
     async def _list(self, site: _Site, record: PoolRecord) -> None:
@@ -548,7 +557,8 @@ class Pools(Duty):
                 )
                 found[name] = term.unknown.get(name, missing if site.listings else "")
             else:
-                found[name] = term.unwell.get(name, ("", 0))[0] or ("" if entry.detail in machine.why else entry.detail)
+                note = term.lacking.get(name, ("", 0))[0] or term.unwell.get(name, ("", 0))[0] or entry.detail
+                found[name] = "" if note in machine.why else note
         return found
 
     def problems(self) -> list[PoolProblem]:

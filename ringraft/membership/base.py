@@ -21,6 +21,8 @@ class MemberState(StrEnum):
 
 HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
+GPU_FAULT_KEY = "gpu_fault"
+"""The key that says why some of its GPUs are not offered."""
 UNENFORCED_KEY = "unenforced_limits"
 """The key there that names the limits of items which the worker was given and cannot enforce."""
 
@@ -97,12 +99,12 @@ class Report:
         return replace(self, resources=figures, gpus=tuple(load.get("gpus", ())))
 
 
-def health_faults(members: Mapping[str, Member]) -> dict[str, str]:
+def health_faults(members: Mapping[str, Member], key: str = HEALTH_FAULT_KEY) -> dict[str, str]:
     """Return the health fault of each live node that reports one, by lower-case node id."""
     return {
-        member.node_id.lower(): str(member.resources[HEALTH_FAULT_KEY])
+        member.node_id.lower(): str(member.resources[key])
         for member in members.values()
-        if member.state is MemberState.ALIVE and member.resources.get(HEALTH_FAULT_KEY)
+        if member.state is MemberState.ALIVE and member.resources.get(key)
     }
 
 

@@ -415,7 +415,11 @@ class Node:
             node_id=settings.node.node_id, cluster_id=settings.cluster.cluster_id, proposed=proposed
         )
         self._load = Load(
-            directory.path, settings.worker.capabilities, all_gpus=settings.worker.all_gpus, holders=self._gpu_holders
+            directory.path,
+            settings.worker.capabilities,
+            all_gpus=settings.worker.all_gpus,
+            holders=self._gpu_holders,
+            with_programs=lambda: () if self.worker is None else self.worker.gpus_with_programs(),
         )
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)

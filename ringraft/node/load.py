@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
@@ -14,11 +14,14 @@ import psutil
 
 from ringraft.gpu_models import with_memory
 from ringraft.membership.machines import WORK_IDS_MAX, is_idle
-from ringraft.worker.machine import container
+from ringraft.worker.machine import container, nvml_process
 from ringraft.worker.machine.gpu_detection import detect
 from ringraft.worker.machine.nvml import Gpu
 
 SAMPLE_S = 2.0
+
+GAP_S = 60.0
+"""Programs that follow each other within this time count as one that does not use its GPU."""
 
 LAG_S = 0.25
 """Interval between measurements of the event loop's lag."""
@@ -37,10 +40,12 @@ class Load:
         *,
         all_gpus: bool = False,
         holders: Callable[[], Mapping[str, list[str]]] = dict,
+        with_programs: Callable[[], Collection[str]] = set,
     ) -> None:
         """``capabilities`` and ``all_gpus`` are the worker's settings.
 
-        Only the GPUs that the worker offers are shown. ``holders`` returns the ids of the items on each GPU.
+        Only the GPUs that the worker offers are shown. ``holders`` returns the ids of the items on each GPU, and
+        ``with_programs`` the GPUs whose items' programs are running.
         """
         self._data_dir = data_dir
         self._capabilities = capabilities
@@ -51,10 +56,13 @@ class Load:
         gpus = [asdict(Gpu(gpu["name"])) | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
         self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
         self._holders = holders
+        self._with_programs = with_programs
+        self._unused: dict[str, tuple[float, float]] = {}
+        """The first and the last time at which a program was seen to leave each GPU idle."""
         self._busy_s: dict[str, float] = {}
         """The time at which each GPU was last busy, or first seen."""
         self.gpu_use: list[dict[str, Any]] = gpus
-        """The GPUs of ``resources``, each with its ``work_ids`` and ``idle_s``."""
+        """The GPUs of ``resources``, each with its ``work_ids``, ``idle_s`` and ``unused_s``."""
         self.lag_s = 0.0
         """The recent peak lag of the event loop, decaying over time."""
 
@@ -71,11 +79,21 @@ class Load:
             name: self._busy_s.get(name, now_s) if is_idle(gpu.percent, is_held=name in holders) else now_s
             for name, gpu in gpus.items()
         }
+        unused_s = self._count_unused(gpus, now_s)
         self.gpu_use = [
             asdict(gpu)
             | {"work_ids": holders.get(name, [])[:WORK_IDS_MAX], "idle_s": round(now_s - self._busy_s[name])}
+            | {"unused_s": unused_s.get(name, 0)}
             for name, gpu in gpus.items()
         ]
+
+    def _count_unused(self, gpus: Mapping[str, Gpu], now_s: float) -> dict[str, int]:
+        """For how long programs have had each GPU without using it."""
+        idle = {name for name, gpu in gpus.items() if is_idle(gpu.percent, is_held=True)}
+        self._unused = {name: seen for name, seen in self._unused.items() if name in idle and now_s - seen[1] <= GAP_S}
+        for name in idle.intersection(self._with_programs()):
+            self._unused[name] = (self._unused[name][0] if name in self._unused else now_s), now_s
+        return {name: round(last_s - first_s) for name, (first_s, last_s) in self._unused.items()}
 
     def _measure(self) -> tuple[dict[str, float], dict[str, Gpu]]:
         figures = {
@@ -94,4 +112,5 @@ class Load:
             self.lag_s = max(loop.time() - expected_s, self.lag_s * LAG_DECAY)
 
     def close(self) -> None:
+        nvml_process.SHARED.interrupt()
         self._thread.shutdown(wait=False, cancel_futures=True)

@@ -15,7 +15,7 @@ from ringraft.data.output_store import OUTPUT_FILE
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
-from ringraft.membership.base import HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState, health_faults
+from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState, health_faults
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.node.load import Load
@@ -33,7 +33,7 @@ from ringraft.state.waiting.explain import out_of_service, pending_by_reason
 from ringraft.telemetry.metrics import Snapshot
 from ringraft.worker.runtime import Worker
 
-FAULT_CHARS_MAX = 200
+FAULT_CHARS_MAX = 300
 """Maximum length of the health faults in a heartbeat. The node's own ``/status`` has the full text."""
 
 
@@ -62,6 +62,8 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
         report["cost_per_hour"] = settings.node.cost_per_hour
     if worker is not None and worker.unenforced_limits is not None:
         report[UNENFORCED_KEY] = worker.unenforced_limits[:FAULT_CHARS_MAX]
+    if worker is not None and (gpu_faults := worker.gpu_faults):
+        report[GPU_FAULT_KEY] = "; ".join(gpu_faults)[:FAULT_CHARS_MAX]
     if exposure.is_exposed(settings):
         report[exposure.REPORT_KEY] = True
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})

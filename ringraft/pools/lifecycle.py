@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from ringraft.pools.accounts import Listing, is_entry_of, is_foreign
+from ringraft.pools.delivery import shortfall
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import FAILURES_MAX, offer_key
@@ -54,6 +55,8 @@ REJOIN_MS: Final = 60_000
 """The time that workers get to reach a new leader, before their absence is held against them."""
 UNWELL_MS: Final = 120_000
 """A health fault, such as a hot GPU, may pass. One that lasts this long ends the machine."""
+CAUSE_MS: Final = 30_000
+"""A new machine that lacks a GPU is kept at most this long, for the heartbeat that says why."""
 KEPT_MS_MIN: Final = 10_000
 """A new machine is kept at least this long for its first item, however short ``idle_s`` is."""
 GANG_MS: Final = 600_000
@@ -66,7 +69,7 @@ SILENT_MS: Final = 300_000
 
 BACK_OFF_MS, BACK_OFF_MS_MAX = 2000, 900_000
 BAD_HOSTS_MAX: Final = 10
-"""Takes the place of ``FAILURES_MAX`` where the provider reports the failure, which is mostly the host's."""
+"""Takes the place of ``FAILURES_MAX`` for what is mostly the host's fault: a stopped machine, or a bad GPU."""
 NEEDS_PERSON: Final = (Cause.KEY, Cause.CREDIT, Cause.REQUEST)
 AVOID_HOST_MS: Final = 86_400_000
 AVOID_TAKEN_MS: Final = 1_800_000
@@ -111,6 +114,8 @@ class Observed:
     """The machines whose request is under way."""
     released_ms: Mapping[str, int] = field(default_factory=dict)
     """By node id: when this leader first released an item of the machine."""
+    lacking: Mapping[str, tuple[str, int]] = field(default_factory=dict)
+    """By node id, for a machine with a ``shortfall``: the cause that its worker names, if any, and since when."""
 
 
 def strays(tables: Tables, site: str, listing: Listing) -> Iterator[AdoptMachine]:
@@ -209,6 +214,8 @@ class _Round:
             return self._give_back(machine, self._closing)
         if self._is_too_dear(machine):
             return self._too_dear(machine)
+        if lack := self._lacking_gpus(machine):
+            return failure(self._tables, machine, lack, most=BAD_HOSTS_MAX)
         if node is not None and node.is_worker and (lack := self._lack(machine, node)):
             return self._failed(machine, lack)
         if machine.state != RUNNING:
@@ -236,9 +243,22 @@ class _Round:
         avoid_ms = AVOID_TAKEN_MS if machine.has_worked else AVOID_HOST_MS
         return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX, avoid_ms=avoid_ms)
 
+    def _lacking_gpus(self, machine: MachineRecord, *, is_idle: bool = False) -> str:
+        """Why a machine goes for lacking GPUs that it was rented with; empty if it stays for now."""
+        cause, since_ms = self._seen.lacking.get(machine.node_id, ("", self._seen.now_ms))
+        patience_ms = UNWELL_MS if machine.has_worked else 0 if cause else CAUSE_MS
+        is_due = is_idle or self._seen.now_ms - since_ms >= patience_ms
+        if not is_due or not (lack := shortfall(self._tables, machine)):
+            return ""
+        node = self._tables.nodes[machine.node_id]
+        # A Slurm job's own options may ask for other GPUs than pool.yaml names.
+        is_owed = cause or machine.price_micros or mismatch(machine.purpose, node.capabilities) == "gpu"
+        return ": ".join(filter(None, (lack, cause))) if is_owed else ""
+
     def _lack(self, machine: MachineRecord, node: NodeRecord) -> str:
         """What a worker lacks of that which was counted on; empty if nothing."""
-        if lack := mismatch(machine.purpose, node.capabilities):
+        lack = mismatch(machine.purpose, node.capabilities)
+        if lack and not (lack == "gpu" and shortfall(self._tables, machine)):
             return f"its worker cannot take the items that it was rented for ({lack}); {FIXES[lack]}"
         sample = self._record.sample if machine.revision == self._record.revision else None
         if sample is None or node.work_types is None or not (missing := set(sample[0] or ()) - set(node.work_types)):
@@ -368,6 +388,8 @@ class _Round:
         age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
         if self._tables.is_busy(name) or age_ms < max(idle_ms, KEPT_MS_MIN * is_unused):
             return None
+        if lack := self._lacking_gpus(machine, is_idle=True):
+            return failure(self._tables, machine, lack, most=BAD_HOSTS_MAX)
         if seen.gathering and seen.now_ms - seen.wanted_ms < GANG_MS:
             return None
         if is_unused and machine.purpose in seen.gathering:

@@ -8,8 +8,8 @@ from typing import Final
 
 from ringraft.base.clock import STEP_LASTS_S
 from ringraft.base.topics import page_of
-from ringraft.membership.base import UNENFORCED_KEY, MemberState, health_faults
-from ringraft.membership.machines import Machine
+from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, MemberState, health_faults
+from ringraft.membership.machines import IDLE_PERCENT, GpuUse, Machine
 from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.responses.cluster import QuotaRefusal
 from ringraft.scheduling.speeds import keeps_being_late
@@ -21,6 +21,8 @@ from ringraft.state.tables import Tables
 
 UNHEALTHY_S: Final = 60.0
 """A worker gets this long to become healthy again, for example by making room in its cache."""
+UNUSED_S: Final = 300.0
+"""A program gets this long to load its data and start on its GPU, unless ``notify.idle_s`` is shorter."""
 REASON_CHARS_MAX: Final = 200
 VOTER_CHECKS: Final = {
     "archive": ERROR,
@@ -106,6 +108,17 @@ def unhealthy_workers(machines: Sequence[Machine]) -> Iterator[Problem]:
         yield Problem("worker_unhealthy", node_id, ERROR, cause, HEALTH_FIXES["machine"], page, notice=notice)
 
 
+def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
+    """Those of workers that go on with other work. An unhealthy worker has a problem of its own."""
+    for member in (one.member for one in machines if one.is_up):
+        if (fault := member.resources.get(GPU_FAULT_KEY)) and not member.resources.get(HEALTH_FAULT_KEY):
+            node_id = member.node_id
+            notice = Notice("out_of_service", f"Worker {node_id} has withdrawn a GPU", after_s=UNHEALTHY_S)
+            cause, page = f"{node_id} has withdrawn a GPU: {fault}", page_of("machines", node=node_id)
+            fix = "a pool replaces such a machine; on your own, repair or free the card, and it is offered again"
+            yield Problem("gpu_withdrawn", node_id, WARNING, cause, fix, page, notice=notice)
+
+
 def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:
     """One for all such workers, because a pool gives its machines the same settings."""
     if found := [one.member for one in machines if one.is_up and one.member.resources.get(UNENFORCED_KEY)]:
@@ -173,12 +186,33 @@ def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Pr
             yield Problem("node_distrusted", one.node_id, INFO, cause, fix, page, one.wall_ms)
 
 
+def _is_unused(gpu: GpuUse, settings: NotifySettings) -> bool:
+    return (gpu.measures["unused_s"] or 0) > min(UNUSED_S, settings.idle_s)
+
+
+def unused_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
+    """The GPUs that programs have leased and leave idle. One for all, because the cause is mostly the program."""
+    found = [(one, gpu) for one in machines if one.is_up for gpu in one.gpus if _is_unused(gpu, settings)]
+    if not found:
+        return
+    names = list(dict.fromkeys(one.member.node_id for one, _ in found))
+    title = f"{counted(len(found), 'GPU')} leased and not used"
+    cause = f"{title}, with a load below {IDLE_PERCENT} %: {listed(names)}"
+    work_id = next((work_id for _, gpu in found for work_id in gpu.work_ids), "ID")
+    fix = f"the program may run on the CPU, or hang; see ringraft work logs {work_id}"
+    is_paid = any(one.cost_per_hour for one, _ in found)
+    notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S)) if is_paid else None
+    yield Problem("gpus_unused", "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
+
+
 def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
     """The GPUs that are paid for and idle. Receivers are told again when their number has doubled."""
-    count, cost, names = 0, 0.0, []
+    count, cost, names, holders = 0, 0.0, [], []
     for one in machines:
-        idle = sum(gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s for gpu in one.gpus)
-        if idle and one.is_up and one.cost_per_hour:
+        gpus = [gpu for gpu in one.gpus if gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s]
+        idle = sum(not _is_unused(gpu, settings) for gpu in gpus)
+        if idle and one.is_up and one.cost_per_hour and not one.member.resources.get(GPU_FAULT_KEY):
+            holders += [work_id for gpu in gpus for work_id in gpu.work_ids]
             count, cost = count + idle, cost + one.cost_per_hour * idle / len(one.gpus)
             names.append(one.member.node_id)
     if count:
@@ -187,4 +221,6 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator
         title = "1 paid GPU is idle" if count == 1 else f"{count} paid GPUs are idle"
         cause = f"{title} for {span} or more, at ${cost:.2f} an hour: {listed(names)}"
         fix, notice = "add work, or give the machines back", Notice("idle_gpus", title, keys)
+        if holders:
+            fix = f"an item holds one, and may still be in its setup; see ringraft work logs {holders[0]}"
         yield Problem("idle_gpus", "", WARNING, cause, fix, "machines", notice=notice)

@@ -42,6 +42,7 @@ from ringraft.worker.leases.registration import Registration
 from ringraft.worker.leases.renewals import renew_leases
 from ringraft.worker.leases.slots import Slots
 from ringraft.worker.machine import resources
+from ringraft.worker.machine.cards import Cards, CardsConfig
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health, HealthConfig
 from ringraft.worker.machine.user import NoSuchUser, User
@@ -71,7 +72,7 @@ OUTPUT_DIRECTORY: Final = "output"
 BUNDLES_DIRECTORY: Final = "bundles"
 
 
-class WorkerConfig(HealthConfig, GroupConfig, Protocol):
+class WorkerConfig(HealthConfig, CardsConfig, GroupConfig, Protocol):
     """The ``worker`` section of the settings."""
 
     @property
@@ -161,13 +162,15 @@ class Worker:
         self._services = self._make_services(
             node_id, client, Batches(self._reports, open_stream), slots, spare_bytes, is_voter
         )
-        self._node = Registration(
+        health = Health(config, data_dir, clock)
+        self._node: Registration = Registration(
             node_id=node_id,
             next_incarnation=incarnation if callable(incarnation) else lambda: incarnation,
             addresses=addresses,
             declared=config.capabilities,
             executors=executors,
-            health=Health(config, data_dir, clock),
+            health=health,
+            cards=Cards(config, health, self._services.gpus, self._services.processes, clock),
             gpus=self._services.gpus,
             cluster=client,
             clock=clock,
@@ -218,6 +221,7 @@ class Worker:
             input_checks=InputChecks(),
             cache=cache,
             gpus=gpus,
+            blame_gpus=lambda names, end_program: self._node.blame_gpus(names, end_program),
             bundles=bundles,
             failover=SetupFailover(node_id, client),
             processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),
@@ -315,6 +319,11 @@ class Worker:
         """The failing health checks that block claims. Empty while the machine is healthy."""
         return self._node.health.faults
 
+    @property
+    def gpu_faults(self) -> list[str]:
+        """Why GPUs are not offered."""
+        return self._node.cards.faults
+
     def status(self) -> dict[str, Any]:
         """The ``worker`` section of this node's ``/status``."""
         node, detection = self._node, self._node.health.detection
@@ -322,7 +331,7 @@ class Worker:
             "phase": self._phase,
             "is_drained": self._claims.is_drained,
             "unhealthy": self.faults,
-            "gpu_problems": [*detection.failures, *detection.differences],
+            "gpu_problems": [*self.gpu_faults, *detection.differences],
             "gpu_notes": detection.notes,
             "slots": self._slots.count,
             "running": [attempt.status() for attempt in self._slots.attempts.values()],
@@ -349,6 +358,10 @@ class Worker:
                 holders.setdefault(card, []).append(attempt.work_id)
         return holders
 
+    def gpus_with_programs(self) -> set[str]:
+        """The ids of the GPUs that running programs have leased."""
+        return self._services.gpus.leased_to_programs()
+
     def speeds(self) -> Mapping[str, float]:
         """The measured items per hour of one slot, by work type."""
         return self._slots.speeds.per_hour()
@@ -364,6 +377,7 @@ class Worker:
         await self._reports.deliver()
         self._phase = "registering"
         await asyncio.to_thread(self._node.health.detect_gpus)
+        await self._node.cards.review()
         await self._node.register()
         self._phase = "working"
         async with asyncio.TaskGroup() as group:
@@ -386,7 +400,7 @@ class Worker:
                 tag=lambda: self._advice().models_tag,
             )
             self._claiming = [
-                group.create_task(self._node.watch_gpus(), name="gpus"),
+                group.create_task(self._node.watch_gpus(self._slots.leave_gpu), name="gpus"),
                 group.create_task(self._node.announce_games(), name="games"),
                 group.create_task(prefetching, name="prefetch"),
                 group.create_task(self._services.windows.prefetch(self._node.poll_s), name="prefetch-games"),

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pynvml
+
+from ringraft.worker.machine import nvml, nvml_process
+from ringraft.worker.machine.cuda import Cuda
 
 H100, RTX_4090, T4 = "NVIDIA H100 80GB HBM3", "NVIDIA GeForce RTX 4090", "Tesla T4"
 MIB = {H100: 81559, RTX_4090: 24564, T4: 15360}
@@ -24,11 +28,13 @@ class Card:
 
 
 class Nvml:
-    """The GPUs of a fake machine, which a test may change at any time."""
+    """The GPUs of a fake machine, which a test may change at any time. They are asked without a helper."""
 
     def __init__(self, monkeypatch):
         self.cards: list[Card] = []
         self.init_error: int | None = None
+        monkeypatch.setattr(nvml_process.SHARED, "devices", lambda: nvml.Session().devices())
+        monkeypatch.setattr(Cuda, "fault", AsyncMock(return_value=None))
         monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
         monkeypatch.delenv("CUDA_DEVICE_ORDER", raising=False)
         monkeypatch.setattr(pynvml, "nvmlInit", lambda: _check(self.init_error))

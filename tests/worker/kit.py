@@ -35,6 +35,8 @@ class Config:
     memory_percent_max: float | None = None
     gpu_celsius_max: float | None = None
     gpu_errors_max: int | None = None
+    gpu_try_cuda: bool = False
+    gpu_foreign_percent_max: float | None = None
     user: str | None = None
     groups: GroupUse = GroupUse.NEVER
     item_memory_gb: float | None = None

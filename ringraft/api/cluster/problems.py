@@ -56,7 +56,11 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     # An overloaded leader may itself be why a link is down, so then only the failure detector counts.
     yield from nodes.voters_down(tables, found, () if "load" in failed else unlinked, service.node.settings.notify)
     yield from nodes.stepped_clock(service.node_id, STEADY.ignored_s())
-    faults = (*nodes.unhealthy_workers(found), *nodes.workers_out_of_service(tables, found))
+    faults = (
+        *nodes.unhealthy_workers(found),
+        *nodes.withdrawn_gpus(found),
+        *nodes.workers_out_of_service(tables, found),
+    )
     yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)
     yield from nodes.workers_down(tables, found)
     yield from nodes.unenforced_limits(found)
@@ -100,7 +104,12 @@ def include_sources(service: Service) -> None:
 async def of_gpus(service: Service) -> list[Problem]:
     """Reading the reports of 8,000 GPUs takes 40 ms, so a thread does it."""
     members, settings = list(service.node.membership.members().values()), service.node.settings.notify
-    return await asyncio.to_thread(lambda: list(nodes.idle_gpus(machines(members, {}), settings)))
+
+    def read() -> list[Problem]:
+        found = machines(members, {})
+        return [*nodes.unused_gpus(found, settings), *nodes.idle_gpus(found, settings)]
+
+    return await asyncio.to_thread(read)
 
 
 async def of_voters(service: Service) -> list[Problem]:

@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -41,6 +41,7 @@ from ringraft.worker.attempt.states import (
     Signal,
     State,
     StepEnded,
+    Stop,
     advance,
 )
 from ringraft.worker.attempt.waiting import Waiting, upload_wait
@@ -89,6 +90,7 @@ RETRIES_PER_NOTE: Final = 300
 BATCHED_S_MAX: Final = 1.0
 """An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
+RUNS_AGAIN: Final = "the item runs again on another GPU, which uses no attempt"
 AWAITED_TYPES: Final = frozenset({"training", "evaluation", "plan"})
 """Items whose completion makes the next step of a loop ready.
 
@@ -115,6 +117,8 @@ class Services:
     input_checks: InputChecks
     cache: Cache
     gpus: Gpus
+    blame_gpus: Callable[[Sequence[str], Callable[[], None]], Awaitable[str | None]]
+    """See ``Registration.blame_gpus``."""
     bundles: Bundles
     failover: SetupFailover
     processes: WarmPool
@@ -430,6 +434,8 @@ class Attempt:
         if self._resolved.completion is not None:
             return Outcome("complete", self._resolved.completion)
         self._gpus = await services.gpus.visible(item, executor)
+        if services.gpus.has_lost(item):
+            return self._pass_on()
         self.inputs = executor.files(self._resolved.config)
         self._begin_input_check()
         if self.inputs or item.get("progress"):
@@ -511,6 +517,7 @@ class Attempt:
     async def _spawn(self) -> None:
         self._services.staging.release_fetched()
         program = Program(self._executor, self._item, self._context, self._log, self._gpus)
+        self._services.gpus.begin_program(self.token, self._gpus)
         self._spawned_wall_s = time.time()
         self._process = await program.start(self._services.processes, self._resolved.surroundings)
 
@@ -546,6 +553,8 @@ class Attempt:
         ending, was_signalled = process.ending(), self._stopper.has_signalled
         if not isinstance(ending, Finished):
             self._has_diverged = has_diverged(ending)
+            if self._gpus and not was_signalled and await self._is_fault_of_gpu(process, self._gpus):
+                return Exited(PASSED_ON)
             return Exited(await self._failure_with_cause(ending, was_signalled=was_signalled))
         self._services.input_checks.end(self.token, ending.result)
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
@@ -574,6 +583,22 @@ class Attempt:
                 body["error"] = f"{ending.error[: ERROR_CHARS_MAX - len(note) - 2]}; {note}"
                 body["cause"]["file"] = suspect._asdict()
         return Outcome("fail", body)
+
+    async def _is_fault_of_gpu(self, process: Program, gpus: Sequence[str]) -> bool:
+        def end_program() -> None:
+            process.kill()
+            process.release()
+
+        self._services.gpus.end_program(self.token)
+        if (fault := await self._services.blame_gpus(gpus, end_program)) is not None:
+            self._log.note(f"ringraft: {fault}; {RUNS_AGAIN}")
+        return fault is not None
+
+    def leave_gpu(self, fault: str) -> None:
+        """Stop and release the item if its program runs, because its GPU is out of order."""
+        if self.state.phase is Phase.RUNNING and self.state.stop is None:
+            self._log.note(f"ringraft: {fault}; {RUNS_AGAIN}")
+            self.handle(Stop("gpu_failed", release=True))
 
     def _free_slot(self) -> None:
         assert self._process is not None

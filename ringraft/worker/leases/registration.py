@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -14,6 +15,8 @@ from ringraft.client import ApiError, ClientError
 from ringraft.reach.backoff import jittered_s
 from ringraft.worker.executors import Executors
 from ringraft.worker.machine import resources
+from ringraft.worker.machine.cards import Cards
+from ringraft.worker.machine.gpu_detection import Detection
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health
 from ringraft.worker.reporting.reports import Cluster
@@ -23,6 +26,8 @@ logger = logging.getLogger(__name__)
 REREGISTER_AFTER_S: Final = 40.0
 """After this long without contact the cluster may have removed this node. It is twice the long poll of a claim."""
 ANNOUNCE_S: Final = 10.0
+WITHDRAW_S: Final = 10.0
+"""How long a failed item waits for the cluster to learn that its GPU is withdrawn."""
 
 
 @dataclass(kw_only=True)
@@ -36,6 +41,7 @@ class Registration:
     """The capabilities in the settings."""
     executors: Executors
     health: Health
+    cards: Cards
     gpus: Gpus
     cluster: Cluster
     clock: Clock
@@ -53,11 +59,18 @@ class Registration:
     _last_asked_s: float = 0.0
     """When the newest request that was answered was sent. The cluster has heard of this node since."""
     _is_partly_known: bool = False
+    _registered: Detection | None = None
+    """The GPUs that the cluster knows of. None if a registration was cut short."""
+    _register_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _health_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def register(self) -> None:
         """Register this incarnation, retrying until it succeeds."""
-        gpus = self.health.detection
+        async with self._register_lock:
+            await self._register(self.cards.usable())
+
+    async def _register(self, gpus: Detection) -> None:
+        self._registered = None
         self.capabilities = await asyncio.to_thread(resources.capabilities, self.declared, gpus)
         self.gpus.offer(gpus.offered, tuple(gpus.gpus))
         while True:
@@ -77,7 +90,7 @@ class Registration:
             except ClientError as error:
                 logger.warning("cannot register the worker; retrying action=register_waits error=%s", error)
                 await asyncio.sleep(jittered_s(self.poll_s))
-        self.incarnation = incarnation
+        self.incarnation, self._registered = incarnation, gpus
         self.last_contact_s = self._last_asked_s = self.clock.monotonic_s()
         self.is_due = False
         self.on_registered(answer)
@@ -111,19 +124,33 @@ class Registration:
         if self.health.is_cached and not self._health_lock.locked():
             return True
         async with self._health_lock:
-            before = self.health.detection
             is_healthy = await asyncio.to_thread(self.health.check)
-            now = self.health.detection
-            if now is not before and (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
-                await self.register()
+            await self._offer_gpus()
         return is_healthy
 
-    async def watch_gpus(self) -> None:
+    async def _offer_gpus(self) -> None:
+        async with self._register_lock:
+            before, now = self._registered, self.cards.usable()
+            if before is None or (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
+                await self._register(now)
+
+    async def watch_gpus(self, leave_gpu: Callable[[str, str], None]) -> None:
         """Check the GPUs periodically, because a card may fail while all slots are busy or a claim is waiting."""
         while True:
-            if self.health.detection.gpus or self.health.faults:
+            if self.health.detection.gpus or self.health.detection.failures or self.health.faults:
                 await self.is_healthy()
+                await self.cards.review()
+                await self._offer_gpus()
+                for card, fault in self.cards.useless().items():
+                    leave_gpu(card, fault)
             await asyncio.sleep(self.poll_s)
+
+    async def blame_gpus(self, names: Sequence[str], end_program: Callable[[], None]) -> str | None:
+        """Like ``Cards.blame``, and withdraws a faulty card, so that the item is not granted for it again."""
+        if (fault := await self.cards.blame(names, end_program)) is not None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._offer_gpus(), WITHDRAW_S)
+        return fault
 
     def note_contact(self, asked_s: float) -> None:
         """Record that the cluster answered a request sent at ``asked_s``. Later requests may have overtaken it."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ringraft import gpu_models
 from ringraft.config import inherited_environment
-from ringraft.worker.machine import nvml
+from ringraft.worker.machine import nvml, nvml_process
 from ringraft.worker.machine.nvml import Device, Gpu
 
 GPUS_MAX: Final = 64
@@ -53,7 +53,7 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
     if "gpus" in capabilities and all(OTHER_VENDOR.search(gpu.name) for gpu in named):
         return _unchecked(named)
     try:
-        found = _visible(nvml.devices())
+        found = _visible(nvml_process.SHARED.devices())
     except nvml.NoLibrary as error:
         found = _unchecked(named)
         if named or error.has_driver:
@@ -81,6 +81,8 @@ def given_gpus() -> tuple[str, ...] | None:
 
 
 def _unchecked(named: Sequence[Gpu]) -> Detection:
+    if not named:
+        return Detection()
     given = given_gpus()
     ids = map(str, range(len(named))) if given is None else takewhile(re.compile(r"\d|GPU-|MIG-").match, given)
     gpus = (replace(gpu, vram_gb=_offered_gb(gpu)) for gpu in named)

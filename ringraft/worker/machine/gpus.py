@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -47,12 +48,17 @@ class Gpus:
         """GPUs borrowed by items that requested none, by token. The cluster does not know about these loans."""
         self._waiting: set[int] = set()
         self._holds: dict[int, Hold] = {}
+        self._programs: dict[int, Sequence[str] | None] = {}
+        """The GPUs that each running program sees, by token. None means all."""
+        self._starts: Counter[str | None] = Counter()
+        self._ever_offered: set[str] = set()
         self._freed = asyncio.Event()
         self.offer(offered, ids)
 
     def offer(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str]) -> None:
         """Replace the list of available GPUs. Running items keep theirs."""
         self._offered = dict(zip(ids, offered, strict=False))
+        self._ever_offered.update(self._offered)
         self._freed.set()
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
@@ -124,6 +130,35 @@ class Gpus:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
 
+    def has_lost(self, item: Mapping[str, Any]) -> bool:
+        """Whether an item lacks a GPU because that was withdrawn after the grant."""
+        if len(self._ever_offered) == len(self._offered):
+            return False
+        token, wanted, _ = _request(item)
+        cards = self.cards_of(token)
+        return len(cards) < gpu_count(wanted) or any(name not in self._offered for name in cards)
+
+    def begin_program(self, token: int, visible: Sequence[str] | None) -> None:
+        """Note that an item's program may use these GPUs, until ``end_program`` or ``release``."""
+        if visible != ():
+            self._programs[token] = visible
+            self._starts.update(visible or [None])
+
+    def end_program(self, token: int) -> None:
+        self._programs.pop(token, None)
+
+    def has_program(self, name: str) -> bool:
+        """Whether a running program may be using a GPU."""
+        return any(visible is None or name in visible for visible in self._programs.values())
+
+    def starts_on(self, name: str) -> int:
+        """How many programs have started that could use a GPU."""
+        return self._starts[name] + self._starts[None]
+
+    def leased_to_programs(self) -> set[str]:
+        """The GPUs whose items are past their setup and downloads."""
+        return {name for token in self._programs if token in self._holds for name in self._holds[token].ids}
+
     def share_of(self, token: int) -> int:
         """The share of each of its GPUs that an item may use: ``WHOLE_GPU`` unless it leased a fraction."""
         return self._holds[token].part if token in self._holds else WHOLE_GPU
@@ -145,6 +180,7 @@ class Gpus:
     def release(self, token: int) -> None:
         """Free the GPUs of a lease whose run has ended."""
         self.end_loan(token)
+        self.end_program(token)
         self._gangs.discard(token)
         self._waiting.discard(token)
         if self._holds.pop(token, None):

@@ -94,6 +94,7 @@ class Health:
             for message in now:
                 if message not in before:
                     logger.log(level, "%s action=%s", message, action)
+        self._gpus = self._gpus | new.gpus
         self.detection = new
 
     def _find_faults(self) -> Iterator[tuple[str, str]]:
@@ -108,12 +109,12 @@ class Health:
         yield from self._find_gpu_faults()
 
     def _find_gpu_faults(self) -> Iterator[tuple[str, str]]:
-        self._gpus |= self.detection.gpus
         self.detect_gpus()
         gpus = self.detection.gpus
         gone = {uuid: gpu for uuid, gpu in self._gpus.items() if uuid not in gpus}
         for uuid, gpu in gone.items():
-            yield f"gone:{uuid}", f"the GPU {gpu.name} ({uuid}) no longer responds"
+            cause = "".join(f": {failure}" for failure in self.detection.failures[:1])
+            yield f"gone:{uuid}", f"the GPU {gpu.name} ({uuid}) no longer responds{cause}"
         if self.detection.lacks_declared and self.detection.failures and not gone:
             yield "declared", f"a declared GPU is missing: {'; '.join(self.detection.failures)}"
         hottest, most = self._config.gpu_celsius_max, self._config.gpu_errors_max

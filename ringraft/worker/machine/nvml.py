@@ -13,6 +13,8 @@ from ringraft.base.extras import install_hint
 
 DRIVER_FILE: Final = Path("/proc/driver/nvidia/version")
 """Exists when NVIDIA's kernel driver is loaded, except under WSL and in some sandboxes."""
+LIBRARY: Final = "libnvidia-ml.so.1"
+NOT_FOUND: Final = f"NVIDIA's library {LIBRARY} is not found"
 GIB: Final = 1 << 30
 
 
@@ -59,28 +61,43 @@ class NoLibrary(Exception):
 class DriverFailure(Exception):
     """NVML is installed, but the driver does not respond."""
 
-    def __init__(self, error: Exception) -> None:
-        super().__init__(f"the NVIDIA driver does not answer ({error}): see nvidia-smi")
-        self.is_loaded = not _is(error, "DriverNotLoaded")
+    def __init__(self, reason: str, *, is_loaded: bool = True) -> None:
+        super().__init__(f"the NVIDIA driver does not answer ({reason}): see nvidia-smi")
+        self.reason = reason
+        self.is_loaded = is_loaded
 
 
-def devices() -> list[Device]:
-    """The cards that this process may open. Call it in a thread. Raises NoLibrary, DriverFailure."""
-    try:
-        nvml = importlib.import_module("pynvml")
-    except ImportError:
-        raise NoLibrary(f"pynvml is not installed, and listing GPUs needs {install_hint('gpu')}") from None
-    try:
-        nvml.nvmlInit()
+class Session:
+    """Keeps NVML open while the cards are sound. A card cannot be reset, or found again, while it is open."""
+
+    def __init__(self) -> None:
+        self._is_open = False
+
+    def devices(self) -> list[Device]:
+        """The cards that this process may open. It may never return. Raises NoLibrary, DriverFailure."""
         try:
-            return [one for index in range(nvml.nvmlDeviceGetCount()) if (one := _device(nvml, index)) is not None]
-        finally:
+            nvml = importlib.import_module("pynvml")
+        except ImportError:
+            raise NoLibrary(f"pynvml is not installed, and listing GPUs needs {install_hint('gpu')}") from None
+        try:
+            if not self._is_open:
+                nvml.nvmlInit()
+                self._is_open = True
+            found = [one for index in range(nvml.nvmlDeviceGetCount()) if (one := _device(nvml, index)) is not None]
+        except nvml.NVMLError as error:
+            self._close(nvml)
+            if _is(error, "LibraryNotFound"):
+                raise NoLibrary(NOT_FOUND) from None
+            raise DriverFailure(str(error), is_loaded=not _is(error, "DriverNotLoaded")) from None
+        if any(one.card is None or one.card.errors for one in found):
+            self._close(nvml)
+        return found
+
+    def _close(self, nvml: Any) -> None:
+        if self._is_open:
+            self._is_open = False
             with contextlib.suppress(nvml.NVMLError):
                 nvml.nvmlShutdown()
-    except nvml.NVMLError as error:
-        if _is(error, "LibraryNotFound"):
-            raise NoLibrary("NVIDIA's library libnvidia-ml.so.1 is not found") from None
-        raise DriverFailure(error) from None
 
 
 def _device(nvml: Any, index: int) -> Device | None:

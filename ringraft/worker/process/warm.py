@@ -89,6 +89,9 @@ class Warm:
         for directory in filter(None, (self.context.run, self.spare)):
             await asyncio.to_thread(remove_tree, directory)
 
+    def sees(self, card: str) -> bool:
+        return self.gpus is None or card in self.gpus
+
     def watch(self, on_exit: Callable[[], None] | None) -> None:
         if self.session is not None:
             self.session.on_exit = on_exit
@@ -166,10 +169,15 @@ class WarmPool:
         self._ending[task] = process
         task.add_done_callback(self._ending.pop)
 
-    def end_idle(self) -> None:
-        """End all idle processes in the background."""
+    def end_idle(self, card: str | None = None) -> None:
+        """End all idle processes in the background, or those that see one GPU."""
         for process in list(self._idle):
-            self.end(process)
+            if card is None or process.sees(card):
+                self.end(process)
+
+    def is_on(self, card: str) -> bool:
+        """Whether a process without an item may have memory on a GPU."""
+        return any(process.sees(card) for process in (*self._idle, *self._ending.values()))
 
     async def close(self) -> None:
         """End all idle processes, and wait for them."""
@@ -202,7 +210,7 @@ class WarmPool:
         room = {name: self._gpus.free_share(name) for name in gpus}
 
         def cards_of(process: Warm) -> list[str]:
-            return [name for name in room if process.gpus is None or name in process.gpus]
+            return [name for name in room if process.sees(name)]
 
         for process in self._idle[::-1]:
             if process.key != key:

@@ -9,7 +9,7 @@ import pytest
 from ringraft.api.cluster import problems as route
 from ringraft.cli.cluster.problems import problems_of
 from ringraft.client import ApiError, Client
-from ringraft.membership.base import HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
+from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
 from ringraft.problems import work
 from ringraft.problems.problem import ERROR, WARNING, Problem
 from ringraft.state import commands as ops
@@ -52,6 +52,17 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
     assert (await client.get("/sync/status"))["problems"] == [], "that route keeps to its own kinds"
     async with ApiClient(cluster.nodes["n2"]) as api:
         assert (await api.get("/problems?consistency=stale"))[0] == 409
+
+
+async def test_a_withdrawn_gpu_is_a_problem_until_it_is_offered_again(cluster, client, monkeypatch):
+    membership = cluster.nodes["n1"].membership
+    one = Member("w7", MemberState.ALIVE, 1, (), ("worker",), 0.1, {GPU_FAULT_KEY: "CUDA fails"})
+    members = membership.members() | {"w7": one}
+    monkeypatch.setattr(membership, "members", lambda: members)
+    assert await listed(client, "kind", "cause") == [("gpu_withdrawn", "w7 has withdrawn a GPU: CUDA fails")]
+    members["w7"] = replace(one, resources={})
+    cluster.clock.advance_ms(60_000)
+    assert await listed(client, "kind") == []
 
 
 async def test_limits_that_workers_cannot_enforce_are_one_problem_while_they_are_up(cluster, client, monkeypatch):

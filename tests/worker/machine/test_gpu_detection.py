@@ -167,7 +167,7 @@ def test_a_declared_card_whose_driver_fails_is_not_offered(nvml, tmp_path, code)
     assert found.offered == [] and found.lacks_declared and "driver does not answer" in found.failures[0]
 
 
-def test_a_driver_without_pynvml_is_reported(tmp_path, monkeypatch):
+def test_a_driver_without_pynvml_is_reported(nvml, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "pynvml", None)
     monkeypatch.setattr(nvml_module, "DRIVER_FILE", tmp_path / "none")
     assert detect({}).notes == []

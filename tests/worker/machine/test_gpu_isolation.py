@@ -158,7 +158,8 @@ async def test_a_declared_card_that_is_lost_is_withdrawn_and_offered_again_when_
     nvml.cards[1].raises = {"*": pynvml.NVML_ERROR_GPU_IS_LOST}
     clock.advance_ms(3000)
     await until(lambda: offered() == [2, 1])
-    assert worker.faults == [f"the GPU {H100} (GPU-b1) no longer responds"]
+    [fault] = worker.faults
+    assert fault.startswith(f"the GPU {H100} (GPU-b1) no longer responds") and "GPU is lost" in fault
     nvml.cards[1].raises = {}
     await until(lambda: offered() == [2, 1, 2])
     assert worker.faults == [] and worker.status()["gpu_problems"] == []

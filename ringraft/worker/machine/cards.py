@@ -1,0 +1,191 @@
+"""Withdraws the cards that the driver lists but programs cannot use, and offers them again when they work.
+
+CUDA is tried before a card is first offered, after a program has failed on it, and while a program leaves it idle.
+
+In a container NVML names processes by the host's ids, so it cannot tell whose memory fills a card. The memory counts
+as another process's if it stays in use while no program of this worker is on the card.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, Protocol
+
+from ringraft.base.clock import Clock
+from ringraft.membership.machines import is_idle
+from ringraft.worker.machine.cuda import Cuda
+from ringraft.worker.machine.gpu_detection import Detection
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.machine.health import HYSTERESIS, Health
+
+logger = logging.getLogger(__name__)
+
+TRY_AGAIN_S: Final = 60.0
+SETTLE_S: Final = 3.0
+"""The time that the driver gets to free the memory of a program that has ended."""
+SHARED_SETTLES: Final = 10
+"""After a failure on a full card, the programs that share it get this many times ``SETTLE_S`` to fail too."""
+STOP_AFTER_S: Final = 30.0
+"""An item is stopped when its card has been out of order, and has shown no load, for this long."""
+
+
+class CardsConfig(Protocol):
+    @property
+    def gpu_try_cuda(self) -> bool: ...
+    @property
+    def gpu_foreign_percent_max(self) -> float | None: ...
+
+
+class IdlePrograms(Protocol):
+    """The warm processes, which keep their GPU memory between items."""
+
+    def is_on(self, card: str) -> bool: ...
+    def end_idle(self, card: str | None = None) -> None: ...
+
+
+@dataclass(slots=True)
+class _Card:
+    tried_s: float | None = None
+    cuda_fault: str | None = None
+    is_filled: bool = False
+    useless_since_s: float | None = None
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class Cards:
+    """The condition of each card, by its id. Declared GPUs that no driver lists are not checked."""
+
+    def __init__(self, config: CardsConfig, health: Health, gpus: Gpus, idle: IdlePrograms, clock: Clock) -> None:
+        self._config = config
+        self._health = health
+        self._gpus = gpus
+        self._idle = idle
+        self._clock = clock
+        self._cuda = Cuda()
+        self._cards: defaultdict[str, _Card] = defaultdict(_Card)
+        self._logged: set[str] = set()
+
+    def usable(self) -> Detection:
+        """The GPUs to offer."""
+        found = self._health.detection
+        return replace(found, gpus={name: gpu for name, gpu in found.gpus.items() if self._is_usable(name, gpu.uuid)})
+
+    @property
+    def faults(self) -> list[str]:
+        """Why GPUs are not offered."""
+        found = self._health.detection
+        return [*found.failures, *filter(None, map(self._fault, found.gpus))]
+
+    async def review(self) -> None:
+        """Run the checks that are due, on the latest detection."""
+        listed = [name for name, gpu in self._health.detection.gpus.items() if gpu.uuid]
+        await asyncio.gather(*map(self._review, listed))
+        self._log_changes()
+
+    def useless(self) -> dict[str, str]:
+        """The cards whose items should run elsewhere, each with the reason. Call it regularly.
+
+        A program that started before the fault may still work, and its load shows that.
+        """
+        found, now_s = {}, self._clock.monotonic_s()
+        for name, card in self._cards.items():
+            gpu, fault = self._health.detection.gpus.get(name), self._fault(name)
+            if fault is None or (gpu is not None and not is_idle(gpu.percent, is_held=True)):
+                card.useless_since_s = None
+            elif card.useless_since_s is None:
+                card.useless_since_s = now_s
+            elif now_s - card.useless_since_s >= STOP_AFTER_S:
+                found[name] = fault
+        return found
+
+    async def blame(self, names: Sequence[str], end_program: Callable[[], None]) -> str | None:
+        """Check the cards on which a program has just failed, and return the fault of one if there is any.
+
+        ``end_program`` ends that program if it is a warm one, which may be what fills the card.
+        """
+        if not (names := [name for name in names if name in self._cards]):
+            return None
+        await asyncio.to_thread(self._health.detect_gpus)
+        if any(map(self._is_full, names)):
+            end_program()
+        await asyncio.gather(*map(self._examine, names))
+        self._log_changes()
+        return next(filter(None, map(self._fault, names)), None)
+
+    async def _review(self, name: str) -> None:
+        card = self._cards[name]
+        await self._check_memory(name)
+        if card.is_filled or (gpu := self._health.detection.gpus.get(name)) is None:
+            return
+        is_old = card.tried_s is None or self._clock.monotonic_s() - card.tried_s >= TRY_AGAIN_S
+        if is_old and not self._is_usable(name, gpu.uuid):
+            await self._try_cuda(name, with_memory=True)
+        elif is_old and self._gpus.has_program(name) and is_idle(gpu.percent, is_held=False):
+            await self._try_cuda(name, with_memory=False)
+
+    async def _examine(self, name: str) -> None:
+        for _ in range(SHARED_SETTLES):
+            if self._fault(name) or not self._is_full(name) or not self._has_program(name):
+                break
+            self._idle.end_idle(name)
+            await self._settle()
+        await self._check_memory(name)
+        if self._fault(name) is None:
+            await self._try_cuda(name, with_memory=not self._has_program(name))
+
+    async def _check_memory(self, name: str) -> None:
+        card = self._cards[name]
+        if not self._is_full(name):
+            card.is_filled = False
+        elif not card.is_filled and not self._has_program(name):
+            starts = self._gpus.starts_on(name)
+            await self._settle()
+            card.is_filled |= self._is_full(name) and starts == self._gpus.starts_on(name)
+
+    async def _settle(self) -> None:
+        await asyncio.sleep(SETTLE_S)
+        await asyncio.to_thread(self._health.detect_gpus)
+
+    async def _try_cuda(self, name: str, *, with_memory: bool) -> None:
+        card = self._cards[name]
+        had_fault = card.cuda_fault is not None
+        async with card.lock:
+            # Only the regular test of a withdrawn card may clear its fault.
+            if self._config.gpu_try_cuda and (had_fault or card.cuda_fault is None):
+                card.cuda_fault = await self._cuda.fault(name, with_memory=with_memory)
+            card.tried_s = self._clock.monotonic_s()
+
+    def _has_program(self, name: str) -> bool:
+        return self._gpus.has_program(name) or self._idle.is_on(name)
+
+    def _is_full(self, name: str) -> bool:
+        gpu, most = self._health.detection.gpus.get(name), self._config.gpu_foreign_percent_max
+        if gpu is None or most is None or not gpu.vram_gb or gpu.vram_used_gb is None:
+            return False
+        return 100 * gpu.vram_used_gb / gpu.vram_gb > most - (HYSTERESIS if self._cards[name].is_filled else 0)
+
+    def _is_usable(self, name: str, uuid: str | None) -> bool:
+        card = self._cards.get(name)
+        return uuid is None or (card is not None and card.tried_s is not None and self._fault(name) is None)
+
+    def _fault(self, name: str) -> str | None:
+        found, card = self._health.detection, self._cards.get(name)
+        if card is None:
+            return None
+        if (gpu := found.gpus.get(name)) is None:
+            return "; ".join(found.failures) or f"the GPU {name} no longer responds"
+        if card.is_filled:
+            return f"another process holds {gpu.vram_used_gb} of the {gpu.vram_gb} GB of {gpu.name} ({name})"
+        return card.cuda_fault and f"CUDA fails on {gpu.name} ({name}): {card.cuda_fault}"
+
+    def _log_changes(self) -> None:
+        faults = {name: fault for name in self._cards if (fault := self._fault(name))}
+        for name in faults.keys() - self._logged:
+            logger.error("a GPU is withdrawn: %s action=gpu_withdrawn gpu=%s", faults[name], name)
+        for name in self._logged - faults.keys():
+            logger.info("a GPU works again action=gpu_offered gpu=%s", name)
+        self._logged = set(faults)
