@@ -561,6 +561,14 @@ class Pools(Duty):
                 found[name] = "" if note in machine.why else note
         return found
 
+    def booted(self, record: PoolRecord) -> set[str]:
+        """The pool's machines that the provider lists as running, by node id."""
+        site = self._term.sites.get(record.order.site) if self._term is not None else None
+        if site is None or not site.listings:
+            return set()
+        entries = {one.node_id: site.listings[-1].entry_of(one) for one in machines_of(self._tables, record.name)}
+        return {name for name, entry in entries.items() if entry is not None and entry.phase is Phase.RUNNING}
+
     def problems(self) -> list[PoolProblem]:
         """The problems of all pools. Only the leader knows those of providers."""
         found = list(status.conditions(self._tables, self._clock.wall_ms()))

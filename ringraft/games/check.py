@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import os
 import re
+import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -23,6 +25,7 @@ from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.results import COUNTS
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats
 from ringraft.state.training.results import is_viewer_file
 from ringraft.worker.bundles.cache import run_setup
@@ -53,6 +56,9 @@ SEEDS_S: Final = 60.0
 """The check starts no further match with another seed after this time."""
 RECORD_BYTES_MIN: Final = 128
 """A smaller file of a match may be a summary, which different games can share."""
+FULL_LOAD: Final = "selfplay at full load"
+GROWTH_MAX, LOAD_GAMES_MAX = 8, 10_000
+"""A round at full load that was too short is repeated with at most so many times the games, and so many a program."""
 OWN_PYTHON: Final = (
     ". The check finds Python on this terminal's PATH: activate the workers' environment here, "
     "or install the package in setup"
@@ -104,6 +110,12 @@ class Options:
     on_output: Callable[[bytes], None]
     num_games: int = GAMES
     params: Mapping[str, str] = field(default_factory=dict)
+    gpus: tuple[str, ...] | None = None
+    """A stage gets as many of these as it asks for. With None, it sees all GPUs if it asks for any."""
+    passed_variables: tuple[str, ...] = ()
+    full_load: Sequence[tuple[str, ...]] = ()
+    full_load_s: float = 0.0
+    """To measure self-play: the GPUs of each program that plays at the same time, and for about how long."""
 
 
 def check(source: Path, options: Options) -> Report:
@@ -262,6 +274,38 @@ class _Trial:
             self._matches(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
+        if self._options.full_load and self._report.ok and players == self._game.players[0]:
+            self._report.steps.append(self._measure({"model": model} if model else {}))
+
+    def _measure(self, config: Mapping[str, Any]) -> Step:
+        """Play more games each round, until one lasts long enough that the programs' start counts for little."""
+        declared, name, each = self._game.stages["selfplay"], self._named(FULL_LOAD), self._options.num_games
+        wanted_s = min(self._options.full_load_s, (declared.timeout_s or math.inf) / 2)
+        config = {**config, "num_players": self._players, "params": self._overrides(declared)}
+        while True:
+            self._options.on_step(f"{name}, {each} games each")
+            started = time.monotonic()
+            endings = asyncio.run(self._play_at_once({**config, "num_games": each}))
+            seconds, games = time.monotonic() - started, 0
+            for ending in endings:
+                if not isinstance(ending, Finished):
+                    return Step(name, "failed", f"with {len(endings)} at once: {ending.error}", round(seconds, 2))
+                games += ending.result["games"]
+            if seconds >= wanted_s / 2 or each >= LOAD_GAMES_MAX or "num_games" not in declared.placeholders:
+                model = "with a model" if "model" in config else "without a model"
+                detail = f"{games} games {model}; items at once: {len(endings)}"
+                return Step(name, "ok", detail, round(seconds, 2), {"games_per_hour": round(3600 * games / seconds, 1)})
+            each = min(LOAD_GAMES_MAX, round(each * min(GROWTH_MAX, wanted_s / seconds)))
+
+    async def _play_at_once(self, config: Mapping[str, Any]) -> list[Finished | AttemptFailure]:
+        async def play(gpus: tuple[str, ...]) -> Finished | AttemptFailure:
+            context = self._context()
+            item = {"work_id": f"load-{context.run.name}", "work_type": "selfplay", "config": dict(config)}
+            ending = await self._attempt(item, self._game.stages["selfplay"], context, gpus)
+            await asyncio.to_thread(shutil.rmtree, context.run, ignore_errors=True)
+            return ending
+
+        return await asyncio.gather(*map(play, self._options.full_load))
 
     def _check_seed(self, files: list[str], config: Mapping[str, Any]) -> None:
         """Repeat the self-play that wrote ``files`` with another seed. Only a failure is a step of the report."""
@@ -397,7 +441,7 @@ class _Trial:
         item = {"work_id": name, "work_type": work_type, "config": {**common, **config}}
         self._options.on_step(name)
         started = time.monotonic()
-        ending = asyncio.run(self._attempt(item, declared, context))
+        ending = asyncio.run(self._attempt(item, declared, context, self._options.gpus))
         try:
             if isinstance(ending, Finished):
                 # A warm process takes an empty run directory back, and removes it when it ends.
@@ -443,7 +487,14 @@ class _Trial:
     def _context(self) -> RunContext:
         """Return the directories of the next step."""
         run = self._root / str(next(self._runs))
-        return RunContext(run, run / COLLECTED_DIRECTORY, self._root, inputs=self._inputs, bundle=self._prepared)
+        return RunContext(
+            run,
+            run / COLLECTED_DIRECTORY,
+            self._root,
+            inputs=self._inputs,
+            bundle=self._prepared,
+            passed_variables=self._options.passed_variables,
+        )
 
     def _log(self) -> ItemLog:
         log = ItemLog(self._root / "output.log")
@@ -462,10 +513,10 @@ class _Trial:
             return fault and ": ".join(filter(None, (fault, log.last_line(1000))))
 
     async def _attempt(
-        self, item: dict[str, Any], declared: manifest.Stage, context: RunContext
+        self, item: dict[str, Any], declared: manifest.Stage, context: RunContext, gpus: tuple[str, ...] | None
     ) -> Finished | AttemptFailure:
         with self._log() as log:
-            return await attempt(item | {"requirements": declared.requirements}, context, log, declared.timeout_s)
+            return await attempt(item | {"requirements": declared.requirements}, context, log, declared.timeout_s, gpus)
 
     def _explained(self, error: str, command: tuple[str, ...]) -> str:
         """Return the error, with a hint if it or the command names files that the bundle lacks."""
@@ -484,11 +535,17 @@ class _Trial:
 
 
 async def attempt(
-    item: Mapping[str, Any], context: RunContext, log: ItemLog, timeout_s: float | None = None
+    item: Mapping[str, Any],
+    context: RunContext,
+    log: ItemLog,
+    timeout_s: float | None = None,
+    gpus: tuple[str, ...] | None = None,
 ) -> Finished | AttemptFailure:
-    """Run one item's stage under the worker's supervisor, with all GPUs if it requires any. Nothing stays running."""
+    """Run one item's stage under the worker's supervisor, with ``gpus`` as in ``Options``. Nothing stays running."""
     executor, pool = stage.with_stage(Executor(item["work_type"])), WarmPool(Gpus((), ()), slots=1, idle_s=0)
-    gpus = None if "gpu" in (item.get("requirements") or {}) else ()
+    count = math.ceil(gpu_count((item.get("requirements") or {}).get("gpu")))
+    if gpus is not None or not count:
+        gpus = (gpus or ())[:count]
     program = Program(executor, {**item, "lease": {"token": 0}}, context, log, gpus)
     try:
         await program.start(pool)

@@ -71,7 +71,7 @@ from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.responses.consensus import Election
-from ringraft.run.executor import with_run
+from ringraft.run.executor import with_run, with_trial
 from ringraft.settings.tree import Settings
 from ringraft.telemetry.history import HISTORY_FILE, History
 from ringraft.telemetry.history import SAMPLE_S as HISTORY_SAMPLE_S
@@ -714,6 +714,7 @@ class Node:
         assert self._own_client is not None
         approved_dir = None if settings.knows_callers else settings.auth.approved_bundles_dir
         try:
+            built_in = with_run(built_in_executors(approved_dir), settings.worker.secrets, approved_dir)
             return Worker(
                 node_id=self.identity.node_id,
                 # It increases if this node id had another data directory before.
@@ -725,7 +726,7 @@ class Node:
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
                 staging=Staging(self.files, self.announcer.transfers, wait_s=settings.data.wait_s),
-                built_in=with_run(built_in_executors(approved_dir), settings.worker.secrets, approved_dir),
+                built_in=with_trial(built_in, settings.worker.secrets, settings.worker.trial),
                 admitted=self._admitted,
                 spare_bytes=settings.data.spare_bytes,
                 is_voter=settings.node.is_voter,

@@ -59,6 +59,10 @@ POOL: Final = schema.Object({
         f"Replace a machine below this part of the others' games per dollar; 0: never. Default: {REPLACE_BELOW}.",
         fix="write a fraction, such as replace_below: 0.5",
     ),
+    "avoid_hosts": Field(
+        schema.Array(schema.String(64, 1, r"^[A-Za-z0-9][A-Za-z0-9._-]*$", "a host's id"), 256),
+        "Hosts that are not rented.", fix="write ids from the column HOST, such as avoid_hosts: [137]",
+    ),
     "worker": Field(
         schema.Map(schema.Anything(), 64), "The `worker.*` settings of its workers.", refers=True,
         fix="write settings as in worker: {allow_code: true}",
@@ -80,6 +84,7 @@ class Pool:
     setup: str
     """A hash of the fields that a machine keeps for its life. Limits and the choice of offers are not among them."""
     replace_below: float
+    avoid_hosts: tuple[str, ...]
 
     @property
     def is_trusted(self) -> bool:
@@ -114,6 +119,8 @@ def read(data: bytes) -> dict[str, Any]:
         pool["provider"] = provider.lower().removesuffix(".ai")
     if found := schema.Checker(POOL).faults(pool) or list(faults(pool)):
         raise InvalidPool(*map(_text, found))
+    if pool.get("worker", {}).get("trial"):
+        raise InvalidPool("worker.trial is set only by ringraft pool try; remove it")
     return pool
 
 
@@ -165,6 +172,7 @@ def order_of(pool: Mapping[str, Any]) -> PoolOrder:
         pool.get("machines_min", 0),
         None if price is None else micros(price),
         None if budget is None or pool["provider"] not in PAID else micros(budget),
+        is_trial=bool(pool.get("worker", {}).get("trial")),
     )
 
 
@@ -186,6 +194,7 @@ def pool_of(order: PoolOrder) -> Pool:
         worker,
         hashlib.sha256(setup.encode()).hexdigest()[:12],
         pool.get("replace_below", REPLACE_BELOW),
+        tuple(pool.get("avoid_hosts", ())),
     )
 
 

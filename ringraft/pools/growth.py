@@ -161,7 +161,7 @@ def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _
 
 
 def avoided_by(record: PoolRecord, wall_ms: int) -> set[str]:
-    return {name for name, until_ms in record.avoided if until_ms > wall_ms}
+    return {name for name, until_ms in record.avoided if until_ms > wall_ms}.union(pool_of(record.order).avoid_hosts)
 
 
 def held_offers(tables: Tables) -> set[str]:
@@ -197,6 +197,8 @@ def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> Verdict | None
         return Verdict("budget_spent", detail, "raise budget in pool.yaml, and run ringraft pool add again")
     if len(machines) >= order.machines_max:
         return Verdict("full", f"it has reached machines_max ({order.machines_max})")
+    if order.is_trial and record.ended:
+        return Verdict("full", "a trial rents only one machine")
     if record.retry_wall_ms > wall_ms:
         seconds = math.ceil((record.retry_wall_ms - wall_ms) / 1000)
         return Verdict("backing_off", f"it tries again in {seconds} s; the last try failed: {record.error}")

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from ringraft.base.pool_trial import lock_of
 from ringraft.pools.accounts import Listing, is_entry_of, is_foreign
 from ringraft.pools.delivery import shortfall
 from ringraft.pools.document import Pool, dollars, micros, pool_of
@@ -22,7 +23,7 @@ from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, Provider
 from ringraft.pools.replacing import poorest
 from ringraft.pools.waiting import Activity
 from ringraft.state.cluster.decide.enrolment import token_of
-from ringraft.state.commands import AdoptMachine, MoveMachine, NoteMachine, Release
+from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, MoveMachine, NoteMachine, Release
 from ringraft.state.matching import mismatch
 from ringraft.state.pools.machines import (
     BOOTING,
@@ -87,7 +88,7 @@ class Eviction(NamedTuple):
     release: Release
 
 
-Step = AdoptMachine | MoveMachine | NoteMachine | Eviction
+Step = AdoptMachine | MoveMachine | NoteMachine | Eviction | Cancel | ControlPool
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +144,9 @@ def strays(tables: Tables, site: str, listing: Listing) -> Iterator[AdoptMachine
 
 def steps(tables: Tables, record: PoolRecord, seen: Observed) -> list[Step]:
     """The commands that are due for a pool's machines, in order."""
+    is_over = record.order.is_trial and lock_of(record.name) not in tables.locks
+    if is_over and record.state != REMOVING and record.hold != MOVED:
+        return [Cancel(group=record.name), ControlPool(record.name, "remove", "pool try")]
     return _Round(tables, record, seen).steps()
 
 
@@ -215,7 +219,7 @@ class _Round:
         if self._is_too_dear(machine):
             return self._too_dear(machine)
         if lack := self._lacking_gpus(machine):
-            return failure(self._tables, machine, lack, most=BAD_HOSTS_MAX)
+            return self._failed_gpus(machine, lack)
         if node is not None and node.is_worker and (lack := self._lack(machine, node)):
             return self._failed(machine, lack)
         if machine.state != RUNNING:
@@ -243,17 +247,21 @@ class _Round:
         avoid_ms = AVOID_TAKEN_MS if machine.has_worked else AVOID_HOST_MS
         return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX, avoid_ms=avoid_ms)
 
-    def _lacking_gpus(self, machine: MachineRecord, *, is_idle: bool = False) -> str:
+    def _lacking_gpus(self, machine: MachineRecord) -> str:
         """Why a machine goes for lacking GPUs that it was rented with; empty if it stays for now."""
         cause, since_ms = self._seen.lacking.get(machine.node_id, ("", self._seen.now_ms))
-        patience_ms = UNWELL_MS if machine.has_worked else 0 if cause else CAUSE_MS
-        is_due = is_idle or self._seen.now_ms - since_ms >= patience_ms
-        if not is_due or not (lack := shortfall(self._tables, machine)):
+        is_proved = machine.has_worked and not self._record.order.is_trial
+        patience_ms = UNWELL_MS if is_proved else 0 if cause else CAUSE_MS
+        is_due = self._seen.now_ms - since_ms >= patience_ms
+        return self._owed_gpus(machine) if is_due else ""
+
+    def _owed_gpus(self, machine: MachineRecord) -> str:
+        if not (lack := shortfall(self._tables, machine)):
             return ""
-        node = self._tables.nodes[machine.node_id]
+        node, cause = self._tables.nodes[machine.node_id], self._seen.lacking.get(machine.node_id, ("", 0))[0]
         # A Slurm job's own options may ask for other GPUs than pool.yaml names.
-        is_owed = cause or machine.price_micros or mismatch(machine.purpose, node.capabilities) == "gpu"
-        return ": ".join(filter(None, (lack, cause))) if is_owed else ""
+        is_needed = self._record.order.is_trial or mismatch(machine.purpose, node.capabilities) == "gpu"
+        return ": ".join(filter(None, (lack, cause))) if cause or machine.price_micros or is_needed else ""
 
     def _lack(self, machine: MachineRecord, node: NodeRecord) -> str:
         """What a worker lacks of that which was counted on; empty if nothing."""
@@ -286,7 +294,7 @@ class _Round:
     def _next_of_starting(self, machine: MachineRecord, entry: Machine | None) -> MoveMachine | None:
         name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
         if node is not None and node.is_worker:
-            return MoveMachine(name, RUNNING)
+            return None if self._owed_gpus(machine) else MoveMachine(name, RUNNING)
         if entry is not None and entry.phase is Phase.QUEUED and machine.state != BOOTING:
             return MoveMachine(name, QUEUED) if machine.state == REQUESTED else None
         if entry is not None and machine.state != BOOTING:
@@ -339,7 +347,8 @@ class _Round:
 
     def _is_urgent(self, machine: MachineRecord) -> bool:
         """Whether a draining machine goes even if its items have not ended."""
-        return bool(self._closing) or self._is_too_dear(machine) or "GPU" in self._lasting_fault(machine.node_id)
+        has_bad_gpu = bool(self._lacking_gpus(machine)) or "GPU" in self._lasting_fault(machine.node_id)
+        return bool(self._closing) or self._is_too_dear(machine) or has_bad_gpu
 
     def _releases(self, machine: MachineRecord) -> Iterator[Eviction]:
         """Put a leaving machine's items back in the queue, without using an attempt."""
@@ -355,6 +364,11 @@ class _Round:
 
     def _failed(self, machine: MachineRecord, why: str, state: str = "") -> MoveMachine:
         return failure(self._tables, machine, why, state)
+
+    def _failed_gpus(self, machine: MachineRecord, why: str) -> MoveMachine:
+        """Unless the worker names a faulty card, the image may be what hides the GPUs on every host."""
+        cause = self._seen.lacking.get(machine.node_id, ("", 0))[0]
+        return failure(self._tables, machine, why, most=BAD_HOSTS_MAX if cause else FAILURES_MAX)
 
     def _surplus(self, staying: list[MachineRecord]) -> Iterator[MoveMachine]:
         """Give back what exceeds ``machines_max`` or is not needed, the least useful first."""
@@ -372,6 +386,8 @@ class _Round:
                 step = self._give_back(machine, "no work waits for it any more") if is_over else None
             else:
                 step = self._idle(machine, running)
+                if step is not None and (lack := self._owed_gpus(machine)):
+                    step = self._failed_gpus(machine, lack)
             if step is not None:
                 kept, running = kept - 1, running - (machine.state == RUNNING)
                 yield step
@@ -388,8 +404,6 @@ class _Round:
         age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
         if self._tables.is_busy(name) or age_ms < max(idle_ms, KEPT_MS_MIN * is_unused):
             return None
-        if lack := self._lacking_gpus(machine, is_idle=True):
-            return failure(self._tables, machine, lack, most=BAD_HOSTS_MAX)
         if seen.gathering and seen.now_ms - seen.wanted_ms < GANG_MS:
             return None
         if is_unused and machine.purpose in seen.gathering:

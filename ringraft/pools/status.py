@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, cast
 
 from ringraft.pools import accounts
@@ -157,6 +157,7 @@ def pool_view(
     notes: Mapping[str, str],
     problems: Sequence[PoolProblem],
     wall_ms: int,
+    booted: Collection[str] = (),
 ) -> Pool:
     """``verdict`` is None while the pool grows. ``notes`` has what the leader knows of machines, by node id."""
     spec, order, machines = pool_of(record.order).spec, record.order, machines_of(tables, record.name)
@@ -178,8 +179,10 @@ def pool_view(
         "not_growing": obstacle_view(verdict),
         "label_prefix": record.label_prefix,
         "created_at": rfc3339(record.created_wall_ms),
-        "machines": [_machine_view(tables, record, one, notes.get(one.node_id, ""), wall_ms) for one in machines],
-        "ended": [_machine_view(tables, record, one, "", wall_ms) for one in reversed(record.ended)],
+        "machines": [
+            _machine_view(tables, record, one, notes.get(one.node_id, ""), wall_ms, booted) for one in machines
+        ],
+        "ended": [_machine_view(tables, record, one, "", wall_ms, ()) for one in reversed(record.ended)],
         "avoided": [{"host": name, "until": rfc3339(until)} for name, until in record.avoided if until > wall_ms],
         "settings": unpack_map(order.settings),
         "problems": [
@@ -190,8 +193,11 @@ def pool_view(
     }
 
 
-def _machine_view(tables: Tables, record: PoolRecord, machine: MachineRecord, note: str, wall_ms: int) -> RentedMachine:
+def _machine_view(
+    tables: Tables, record: PoolRecord, machine: MachineRecord, note: str, wall_ms: int, booted: Collection[str]
+) -> RentedMachine:
     node, is_old = tables.nodes.get(machine.node_id), is_outdated(record, machine)
+    has_joined = machine.has_worked or (node is not None and node.is_worker)
     if machine.state == RUNNING and (node is None or not node.is_up):
         note = note or "its worker is down"
     return {
@@ -199,6 +205,8 @@ def _machine_view(tables: Tables, record: PoolRecord, machine: MachineRecord, no
         "state": cast(MachineState, machine.state),
         "detail": "; ".join(text for text in (machine.why, note, is_old and "it runs an older pool.yaml") if text),
         "is_outdated": is_old,
+        "has_booted": has_joined or machine.node_id in booted,
+        "has_joined": has_joined,
         "items": 0 if machine.state == ENDED else len(tables.indexes.leases.get(machine.node_id, ())),
         "price_per_hour": machine.price_micros / MICROS,
         "spend": cost_of(machine, wall_ms) / MICROS,

@@ -115,7 +115,7 @@ def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
             node_id = member.node_id
             notice = Notice("out_of_service", f"Worker {node_id} has withdrawn a GPU", after_s=UNHEALTHY_S)
             cause, page = f"{node_id} has withdrawn a GPU: {fault}", page_of("machines", node=node_id)
-            fix = "a pool replaces such a machine; on your own, repair or free the card, and it is offered again"
+            fix = "unless a pool replaces the machine, repair or free the card, and check again: ringraft status"
             yield Problem("gpu_withdrawn", node_id, WARNING, cause, fix, page, notice=notice)
 
 
@@ -198,8 +198,9 @@ def unused_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterat
     names = list(dict.fromkeys(one.member.node_id for one, _ in found))
     title = f"{counted(len(found), 'GPU')} leased and not used"
     cause = f"{title}, with a load below {IDLE_PERCENT} %: {listed(names)}"
-    work_id = next((work_id for _, gpu in found for work_id in gpu.work_ids), "ID")
-    fix = f"the program may run on the CPU, or hang; see ringraft work logs {work_id}"
+    work_id = next((work_id for _, gpu in found for work_id in gpu.work_ids), None)
+    command = "ringraft work list" if work_id is None else f"ringraft work logs {work_id}"
+    fix = f"see whether the program hangs or runs on the CPU: {command}"
     is_paid = any(one.cost_per_hour for one, _ in found)
     notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S)) if is_paid else None
     yield Problem("gpus_unused", "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
@@ -220,7 +221,7 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator
         span = f"{settings.idle_s / 60:.0f} minutes" if settings.idle_s >= 120 else f"{settings.idle_s:g} s"
         title = "1 paid GPU is idle" if count == 1 else f"{count} paid GPUs are idle"
         cause = f"{title} for {span} or more, at ${cost:.2f} an hour: {listed(names)}"
-        fix, notice = "add work, or give the machines back", Notice("idle_gpus", title, keys)
+        fix, notice = "add work, or give the machines back: ringraft node list", Notice("idle_gpus", title, keys)
         if holders:
-            fix = f"an item holds one, and may still be in its setup; see ringraft work logs {holders[0]}"
+            fix = f"an item holds one, and may still be in its setup: ringraft work logs {holders[0]}"
         yield Problem("idle_gpus", "", WARNING, cause, fix, "machines", notice=notice)

@@ -28,7 +28,6 @@ HEALTH_FIXES: Final = {
     "log": "read the node's log",
     "cluster": "check --join and the network path to the voters",
     "process": "wait until the node is running, or start it",
-    "gpus": "see nvidia-smi on that machine, and compare it with the GPUs in the settings",
     "machine": "fix the machine's failed health check; the node then takes work again by itself",
 }  # fmt: skip
 """The suggested fix for each check of ``/health``."""

@@ -57,6 +57,9 @@ class RentedMachine(TypedDict):
     requested_at: Time
     changed_at: Time
     is_outdated: bool
+    has_booted: bool
+    has_joined: bool
+    """Both can be false again once the machine has ended."""
     games_per_dollar: float | None
     """The games that a dollar buys while it only plays; null without a price or a measured speed."""
 

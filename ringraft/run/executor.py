@@ -1,4 +1,4 @@
-"""The executor of ``ringraft run`` items. The node passes it to its worker at start-up."""
+"""The executor of ``ringraft run`` items, and that of ``pool try``. The node passes them to its worker at start-up."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ringraft.base import approval, run_config
+from ringraft.base import approval, pool_trial, run_config
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.run import program, secrets
 from ringraft.worker.executors import Executor, Executors, SecretMissing, Setup
+from ringraft.worker.inherited import for_installers
 
 
 def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir: Path | None) -> Executors:
@@ -36,6 +37,29 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
     )
     games = {name: _with_setup_secrets(each, files) for name, each in executors.bundled.items()}
     return replace(executors, bundled={**games, RUN_TYPE: executor}, secrets=tuple(sorted(files)))
+
+
+def with_trial(executors: Executors, secret_files: Mapping[str, str], digest: str | None) -> Executors:
+    """Return ``executors`` with that of ``pool try`` added, if the worker's settings have a trial's ``digest``."""
+    if digest is None:
+        return executors
+    executor = Executor(
+        pool_trial.WORK_TYPE,
+        entry_point="ringraft.run.trial:run",
+        environment=for_installers(),
+        inputs=("file",),
+        collect=True,
+        isolates_gpus=True,
+        refusal=partial(_not_of_trial, digest),
+        secrets=partial(_read_secrets, {name: Path(file).expanduser() for name, file in secret_files.items()}),
+    )
+    return replace(executors, offered={**executors.offered, pool_trial.WORK_TYPE: executor})
+
+
+def _not_of_trial(digest: str, item: Mapping[str, Any]) -> str | None:
+    config = item["config"]
+    is_harmless = config.get("step") in (pool_trial.CUDA, pool_trial.FILE) and config.keys() <= {"step", "file"}
+    return None if is_harmless or pool_trial.digest(config) == digest else "this machine was rented for another trial"
 
 
 def _with_setup_secrets(executor: Executor, files: Mapping[str, Path]) -> Executor:

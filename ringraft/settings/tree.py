@@ -440,6 +440,7 @@ class WorkerSettings:
     setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
     bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]
     cache_gb: Annotated[float, Range(0, 1_000_000)] | None
+    trial: str | None
     gpu_try_cuda: bool
     gpu_foreign_percent_max: Annotated[float, Range(10, 100)] | None
 

@@ -58,4 +58,6 @@ def test_the_documented_pool_rents_a_machine_runs_a_command_and_gives_it_back(te
     output = terminal(re.sub(r":877(\d)", lambda found: f":{port + int(found[1])}", "".join(commands)))
     assert re.search(r"^hello$", output, re.MULTILINE), output
     assert re.search(r"^machines +1 \(1 running\)", output, re.MULTILINE), output
+    assert re.search(r"^result +passed$", output, re.MULTILINE) and "games per dollar" in output, output
+    assert "warning: no worker is registered yet" in output, output
     assert "pool cheap is removed" in output

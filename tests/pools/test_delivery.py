@@ -52,3 +52,13 @@ async def test_three_bad_cards_in_a_row_do_not_pause_a_new_pool(world):
     world.capabilities["gpus"] = [RTX]
     await world.until(world.completed, 120)
     assert all(one.why.endswith(NO_CUDA) for one in ended(world))
+
+
+@simulated
+async def test_an_item_that_hangs_on_a_bad_card_does_not_keep_its_machine(world):
+    world.run_s = 10_000
+    world.add_pool(machines_max=1)
+    world.add(gpu="RTX 4090")
+    await world.until(lambda: world.states() == ["running"] and world.tables.indexes.leases, 60)
+    world.register(world.machines()[0].node_id, gpus=[])
+    await world.until(lambda: ended(world), 180)

@@ -98,6 +98,7 @@ async def offers(call: Call) -> Offers:
     except TimeoutError:
         raise Problem("conflict", f"{order.site} did not answer in time; try again with a longer timeout") from None
     warnings = [*document.warnings(call.body), *await _obstacles(call, order, provider)]
+    found = [one for one in found if one.host not in pool.avoid_hosts]
     cheap = [one for one in found if limit is None or micros(one.price_per_hour) <= limit]
     why = None
     if not cheap:
@@ -189,7 +190,9 @@ def _find(call: Call) -> PoolRecord:
 
 def _view(call: Call, record: PoolRecord, problems: list[status.PoolProblem]) -> Pool:
     tables, duty, now_ms = call.node.replica.machine.tables, _duty(call), call.node.clock.wall_ms()
-    return status.pool_view(tables, record, duty.verdict(record), duty.notes(record), problems, now_ms)
+    return status.pool_view(
+        tables, record, duty.verdict(record), duty.notes(record), problems, now_ms, duty.booted(record)
+    )
 
 
 async def pools(call: Call) -> Page[Pool]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plu
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
+from ringraft.cli.training.game import CHECK_GAMES, CHECK_GAMES_MAX, checked_params
 from ringraft.client import ApiError, ClientError
 from ringraft.client.pools import Pools
 
@@ -36,7 +38,7 @@ def pool() -> None:
 
     \b
     Examples:
-      ringraft pool offers pool.yaml
+      ringraft pool try pool.yaml
       ringraft pool add pool.yaml
     """
 
@@ -103,6 +105,61 @@ OFFERS = Rows("items", {
     "?VRAM GB#": lambda one: _whole(one["vram_gb"]), "?CPUS#": lambda one: _whole(one["cpus"]),
     "?RAM GB#": lambda one: _whole(one["memory_gb"]), "?HOST": "host", "?WHERE": "location",
 })  # fmt: skip
+
+
+@pool.command("try")
+@file_argument
+@click.option("--game", "directory", metavar="DIR", type=click.Path(path_type=Path),
+              help="Also run this game's setup and stages, and measure its self-play.")  # fmt: skip
+@click.option("--games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES, show_default=True,
+              help="The value of {num_games} in game.yaml's commands.")  # fmt: skip
+@click.option(
+    "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
+)
+@click.option("--play-s", type=click.IntRange(1, 3600), metavar="S", default=60, show_default=True,
+              help="About how long the measured self-play should last.")  # fmt: skip
+@click.option("--limit-s", type=click.IntRange(1, 86_400), metavar="S", default=7200, show_default=True,
+              help="Give the machine back after this time at the latest.")  # fmt: skip
+@cluster_command
+async def try_(
+    target: Target, path: Path, directory: Path | None, games: int, pairs: tuple[str, ...], play_s: int, limit_s: int
+) -> int:
+    """Rent one machine, test it, and give it back.
+
+    It shows whether the machine boots, joins, runs CUDA, and fetches and stores a file. The cluster gives the machine
+    back even if this command is killed. Exit 1 if a step fails.
+
+    \b
+    Examples:
+      ringraft pool try pool.yaml --game ./nim
+    """
+    from ringraft.cli.cluster.pool_trial import Game, Trial
+
+    settings, game = _read(path), None
+    if directory is not None:
+        require_path(directory, kind="directory")
+        game = Game(directory, games, checked_params(directory, pairs), play_s)
+    elif pairs:
+        raise CommandFailed(ExitCode.USAGE, f"--param {pairs[0]} needs a game; add --game DIR")
+    report = await Trial(target.client, settings, game, limit_s).run()
+    render(asdict(report), _print_trial)
+    if report.is_interrupted:
+        raise click.Abort
+    return ExitCode.OK if report.ok else ExitCode.ERROR
+
+
+def _print_trial(report: Answer) -> None:
+    _warn(report["warnings"])
+    failed = [f"{step['name']}: {step['detail']}" for step in report["steps"] if step["state"] == "failed"]
+    skipped = ", ".join(step["name"] for step in report["steps"] if step["state"] == "skipped")
+    rates = ((name, report[name.replace(" ", "_")]) for name in ("games per hour", "games per dollar"))
+    fields = [
+        ("result", f"failed at {failed[0]}" if failed else "passed"),
+        ("skipped", skipped),
+        *((name, f"{rate:,.0f}") for name, rate in rates if rate is not None),
+        ("cost", f"about {_money(report['spend'])}" if report["spend"] else "nothing"),
+    ]
+    print_fields(fields, whole=True)
 
 
 @pool.command()

@@ -98,7 +98,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
     def show(data: bytes) -> None:
         print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
 
-    options = checking.Options(lambda name: echo_err(f"== {name}"), show, num_games, _params(directory, pairs))
+    options = checking.Options(lambda name: echo_err(f"== {name}"), show, num_games, checked_params(directory, pairs))
     report = checking.check(directory, options)
 
     def for_people(_: object) -> None:
@@ -118,7 +118,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
         raise CommandFailed(ExitCode.ERROR, f"{plural(failed, 'problem')} in {directory}")
 
 
-def _params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
+def checked_params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
     """The values of ``--param``. Raises CommandFailed for a name that game.yaml does not have."""
     from ringraft.games import manifest
 

@@ -308,6 +308,9 @@ def move(tables: PoolTables, op: ops.MoveMachine, at: EntryContext) -> Decision 
     if pool.state == REMOVING and op.state in (ENDED, REFUSED) and len(machines_of(tables, pool.name)) == 1:
         records["pool", pool.name] = None
         events.append(("POOL_REMOVED", {"pool": pool.name, "by": ""}))
+    if pool.order.is_trial and op.state == ENDED and node is not None:
+        # It ran nothing but the trial, so it must not explain why other items wait.
+        return Decision(Done({}), events=events, records=records, nodes={op.node_id: replace(node, roles=())})
     return Decision(Done({}), events=events, records=records)
 
 

@@ -21,6 +21,8 @@ class PoolOrder:
     machines_min: int = 0
     price_max_micros: int | None = None
     budget_micros: int | None = None
+    is_trial: Annotated[bool, Since(9)] = False
+    """It rents one machine in all, and the leader removes it when its command's lock is gone."""
 
 
 @stored("machine", key=lambda one: one.node_id, since=7)

@@ -142,7 +142,8 @@ class Gpus:
         """Note that an item's program may use these GPUs, until ``end_program`` or ``release``."""
         if visible != ():
             self._programs[token] = visible
-            self._starts.update(visible or [None])
+            for name in (None,) if visible is None else visible:
+                self._starts[name] += 1
 
     def end_program(self, token: int) -> None:
         self._programs.pop(token, None)

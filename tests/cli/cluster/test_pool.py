@@ -47,3 +47,22 @@ def test_an_item_brings_a_machine_and_removing_the_pool_gives_it_back(tmp_path):
         assert not provider.market.rentals and len(provider.market.history) == 1
         key = provider.market.key.encode()
         assert not [one for one in (tmp_path / "cluster").rglob("*") if one.is_file() and key in one.read_bytes()]
+
+
+def test_a_trial_whose_machine_does_not_join_says_so_and_gives_it_back(tmp_path):
+    path = tmp_path / "pool.yaml"
+    (tmp_path / "cluster").mkdir()
+    with (
+        stand_in("vast", tmp_path / "provider", boots=False) as provider,
+        closing(JoinCluster(tmp_path / "cluster", *provider.flags)) as cluster,
+    ):
+        cluster.start()
+        path.write_text(POOL.format(0.01))
+        assert "allow_code" in cluster.cli("pool", "try", path, "--game", tmp_path, code=2).stderr
+        assert "failed at offer" in cluster.cli("pool", "try", path, code=1).stdout
+        path.write_text(POOL.format(0.45) + "boot_timeout_s: 1\navoid_hosts: [136]\n")
+        report = json.loads(cluster.cli("pool", "try", path, "--json", code=1).stdout)
+        *_, failed, last = report["steps"]
+        assert "boot_timeout_s" in failed["detail"] and (last["name"], last["state"]) == ("give back", "ok")
+        assert not provider.market.rentals and [one.host for one in provider.market.history] == [137]
+        assert report["spend"] > 0 and cluster.get("n1", "/pools").ok()["items"] == []
