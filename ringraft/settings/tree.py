@@ -424,6 +424,8 @@ class WorkerSettings:
     memory_percent_max: Annotated[float, Range(1, 100)] | None
     gpu_celsius_max: Annotated[float, Range(1, 200)] | None
     gpu_errors_max: Annotated[int, Range(0, 1_000_000)] | None
+    gpu_try_cuda: bool
+    gpu_foreign_percent_max: Annotated[float, Range(10, 100)] | None
     user: str | None
     groups: GroupUse
     item_memory_gb: Annotated[float, Range(0.01, 1_000_000)] | None
@@ -437,12 +439,10 @@ class WorkerSettings:
     executors: Mapping[str, Mapping[str, Any]]
     allow_code: bool
     secrets: Mapping[str, str]
+    trial: str | None
     setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
     bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]
     cache_gb: Annotated[float, Range(0, 1_000_000)] | None
-    trial: str | None
-    gpu_try_cuda: bool
-    gpu_foreign_percent_max: Annotated[float, Range(10, 100)] | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ import pytest
 
 from ringraft.cli.cluster.node import voter, worker
 from ringraft.cli.main import COMMANDS, ringraft
+from ringraft.cli.support import game_options
 from tests.cli.kit import all_commands
 
 PROGRAMS = {"ringraft": ringraft, "ringraft-voter": voter, "ringraft-worker": worker}
@@ -107,7 +108,7 @@ def test_defaults_that_help_repeats_match_their_source():
 
     assert (backup.INDEX_GAP, lock.TTL_S, shared.CONNECT_TIMEOUT_S) == (INDEX_GAP, TTL_S, CONNECT_S)
     assert (tls.AUTHORITY_DAYS, tls.NODE_DAYS) == (authority.AUTHORITY_DAYS, authority.NODE_DAYS)
-    assert (game.CHECK_GAMES, game.CHECK_GAMES_MAX) == (check.GAMES, results.GAMES_MAX)
+    assert (game_options.CHECK_GAMES, game_options.CHECK_GAMES_MAX) == (check.GAMES, results.GAMES_MAX)
     assert manifest.FILE_NAME in game.TEMPLATE_FILES
 
 

@@ -12,11 +12,11 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.game_options import checked_params, games_option, param_option
 from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, render
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
-from ringraft.cli.training.game import CHECK_GAMES, CHECK_GAMES_MAX, checked_params
 from ringraft.client import ApiError, ClientError
 from ringraft.client.pools import Pools
 
@@ -111,18 +111,21 @@ OFFERS = Rows("items", {
 @file_argument
 @click.option("--game", "directory", metavar="DIR", type=click.Path(path_type=Path),
               help="Also run this game's setup and stages, and measure its self-play.")  # fmt: skip
-@click.option("--games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES, show_default=True,
-              help="The value of {num_games} in game.yaml's commands.")  # fmt: skip
-@click.option(
-    "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
-)
+@games_option
+@param_option
 @click.option("--play-s", type=click.IntRange(1, 3600), metavar="S", default=60, show_default=True,
               help="About how long the measured self-play should last.")  # fmt: skip
 @click.option("--limit-s", type=click.IntRange(1, 86_400), metavar="S", default=7200, show_default=True,
               help="Give the machine back after this time at the latest.")  # fmt: skip
 @cluster_command
 async def try_(
-    target: Target, path: Path, directory: Path | None, games: int, pairs: tuple[str, ...], play_s: int, limit_s: int
+    target: Target,
+    path: Path,
+    directory: Path | None,
+    num_games: int,
+    pairs: tuple[str, ...],
+    play_s: int,
+    limit_s: int,
 ) -> int:
     """Rent one machine, test it, and give it back.
 
@@ -138,7 +141,7 @@ async def try_(
     settings, game = _read(path), None
     if directory is not None:
         require_path(directory, kind="directory")
-        game = Game(directory, games, checked_params(directory, pairs), play_s)
+        game = Game(directory, num_games, checked_params(directory, pairs), play_s)
     elif pairs:
         raise CommandFailed(ExitCode.USAGE, f"--param {pairs[0]} needs a game; add --game DIR")
     report = await Trial(target.client, settings, game, limit_s).run()

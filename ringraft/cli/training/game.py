@@ -12,14 +12,12 @@ from pathlib import Path
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.game_options import checked_params, games_option, param_option
 from ringraft.cli.support.output import echo_err, log_text, plural, printed, render, with_output_options
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_registry
 
 TEMPLATE_FILES = ("game.yaml", "nim.py")
-CHECK_GAMES = 4
-CHECK_GAMES_MAX = 1_000_000_000
-"""The default and maximum of ``--games``. They are copied from ``ringraft.games``, which is too slow for ``--help``."""
 
 
 @click.group(commands=game_registry.COMMANDS)
@@ -75,11 +73,8 @@ def init(directory: Path, name: str) -> None:
 
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
-@click.option("--games", "num_games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES,
-              show_default=True, help="The value of {num_games} in game.yaml's commands.")  # fmt: skip
-@click.option(
-    "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
-)
+@games_option
+@param_option
 @with_output_options
 def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
     """Run a game's setup and stages locally, as a worker would.
@@ -116,21 +111,3 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
     if not report.ok:
         failed = sum(step.state == "failed" for step in report.steps)
         raise CommandFailed(ExitCode.ERROR, f"{plural(failed, 'problem')} in {directory}")
-
-
-def checked_params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
-    """The values of ``--param``. Raises CommandFailed for a name that game.yaml does not have."""
-    from ringraft.games import manifest
-
-    try:
-        known = manifest.load(directory).params
-    except manifest.ManifestError:
-        return {}  # The check itself reports the invalid game.yaml.
-    params = {}
-    for pair in pairs:
-        name, equals, value = pair.partition("=")
-        params[name] = value
-        if not equals or name not in known:
-            fix = f"write NAME=VALUE for one of {', '.join(known)}" if known else "add it under params"
-            raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets no parameter of {manifest.FILE_NAME}; {fix}")
-    return params

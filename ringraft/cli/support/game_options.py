@@ -1,0 +1,44 @@
+"""The options that ``game check`` and ``pool try`` share."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+
+CHECK_GAMES = 4
+CHECK_GAMES_MAX = 1_000_000_000
+"""The default and maximum of ``--games``. They are copied from ``ringraft.games``, which is too slow for ``--help``."""
+
+games_option = click.option(
+    "--games",
+    "num_games",
+    type=click.IntRange(1, CHECK_GAMES_MAX),
+    metavar="N",
+    default=CHECK_GAMES,
+    show_default=True,
+    help="The value of {num_games} in game.yaml's commands.",
+)
+param_option = click.option(
+    "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
+)
+
+
+def checked_params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
+    """The values of ``--param``. Raises CommandFailed for a name that game.yaml does not have."""
+    from ringraft.games import manifest
+
+    try:
+        known = manifest.load(directory).params
+    except manifest.ManifestError:
+        return {}  # The check itself reports the invalid game.yaml.
+    params = {}
+    for pair in pairs:
+        name, equals, value = pair.partition("=")
+        params[name] = value
+        if not equals or name not in known:
+            fix = f"write NAME=VALUE for one of {', '.join(known)}" if known else "add it under params"
+            raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets no parameter of {manifest.FILE_NAME}; {fix}")
+    return params
