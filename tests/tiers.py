@@ -43,6 +43,7 @@ TIERS = {
         "worker/bundles/test_full_disk.py", "games/test_katago_setup.py",
         # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
+        "problems/test_advice.py",
         "api/training/test_games.py", "api/training/test_branches.py", "api/training/test_elo.py",
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",

@@ -595,11 +595,11 @@ class Pools(Duty):
             said = verdict.detail.removeprefix("it ") if is_about_pool else f"waits: {verdict.detail}"
             detail = f"pool {name} {said}"
             if verdict.code == "no_offer" or watch.poll.error is not None:
-                detail += f"; it searches again in {_seconds(self._search_wait_ms(term, record, is_vain=True))}"
+                detail += f", and it searches again in {_seconds(self._search_wait_ms(term, record, is_vain=True))}"
             elif verdict.code in ("queued", "starting"):
                 notes = self.notes(record)
                 detail += next((f" ({one}: {notes[one]})" for one in starting if notes.get(one)), "")
-                detail += f"; an earlier try failed ({record.error})" if record.error else ""
+                detail += f", and an earlier try failed ({record.error})" if record.error else ""
             yield PoolProblem(name, status.WAITING, False, detail, f"see ringraft pool show {name}")
 
     def _provider_problems(self, term: _Term, record: PoolRecord) -> Iterator[PoolProblem]:

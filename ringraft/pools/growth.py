@@ -201,7 +201,7 @@ def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> Verdict | None
         return Verdict("full", "a trial rents only one machine")
     if record.retry_wall_ms > wall_ms:
         seconds = math.ceil((record.retry_wall_ms - wall_ms) / 1000)
-        return Verdict("backing_off", f"it tries again in {seconds} s; the last try failed: {record.error}")
+        return Verdict("backing_off", f"it tries again in {seconds} s, because the last try failed: {record.error}")
     if any(one.state == QUEUED for one in machines):
         return Verdict("queued", "a machine waits in the provider's queue")
     return None
@@ -266,14 +266,14 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Ver
     if plan.market.offers or plan.avoids_any:
         detail = f"all that {spec.provider} offers has been taken, or has failed before"
         if plan.record.error:
-            return Verdict("no_offer", f"{detail}; the last try: {plan.record.error}", "wait, or check pool.yaml")
+            return Verdict("no_offer", f"{detail}, the last with: {plan.record.error}", "wait, or check pool.yaml")
         return Verdict("no_offer", detail, "wait")
     return no_offer(plan.pool)
 
 
 def too_dear(limit: float, cheapest: Offer) -> Verdict:
     price = dollars(math.ceil(round(cheapest.price_per_hour * 1000, 6)) / 1000)
-    detail = f"there is no offer at {dollars(limit)} an hour or less; the cheapest costs {price}"
+    detail = f"there is no offer at {dollars(limit)} an hour or less, and the cheapest costs {price}"
     return Verdict("no_offer", detail, f"raise price_max_per_hour to {price[1:]}, or wait for prices to fall")
 
 

@@ -56,7 +56,7 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
         if stuck := [one for one in machines if one.state == DELETING and wall_ms - one.changed_wall_ms > DELETION_MS]:
             price = dollars(sum(one.price_micros for one in stuck) / MICROS)
             detail = f"pool {name} cannot confirm the end of {len(stuck)} of its machines, at {price} an hour"
-            fix = f"see ringraft pool show {name}, or delete {stuck[0].label} at {record.order.site}"
+            fix = f"delete {stuck[0].label} at {record.order.site}, or see ringraft pool show {name}"
             yield PoolProblem(name, "pool_not_deleted", True, detail, fix)
         if record.state == PAUSED and record.why:
             fix = f"when that is settled, run ringraft pool resume {name}"
@@ -66,12 +66,12 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
         budget, spend = record.order.budget_micros, spend_of(tables, record, wall_ms)
         if budget is not None and spend >= BUDGET_WARNED * budget and record.state != REMOVING:
             detail = f"pool {name} has spent {dollars(spend / MICROS)} of its budget of {dollars(budget / MICROS)}"
-            fix = "raise budget in pool.yaml and run ringraft pool add again"
+            fix = "raise budget in pool.yaml and add the pool again"
             if spend >= budget:
                 yield PoolProblem(name, "pool_budget_spent", True, detail, f"{fix}, or remove the pool")
             else:
                 rate = sum(one.price_micros for one in machines)
-                left = f"; the rest lasts {_about((budget - spend) / rate)}" if rate else ""
+                left = f", and the rest lasts {_about((budget - spend) / rate)}" if rate else ""
                 yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
 
 
@@ -95,9 +95,9 @@ def _workers_down(record: PoolRecord, machines: Sequence[MachineRecord]) -> Pool
 def failing(tables: Tables, record: PoolRecord, *, needs_person: bool) -> PoolProblem:
     """The problem of a pool that goes on trying, although its requests or its new machines keep failing."""
     name, count = record.name, record.failed_requests + record.failed_starts
-    detail = f"pool {name} has got no working machine in {count} tries, and goes on trying; the last: {record.error}"
+    detail = f"pool {name} has got no working machine in {count} tries, and goes on trying: {record.error}"
     is_empty = not any(one.state == RUNNING for one in machines_of(tables, name))
-    fix = f"see ringraft pool show {name}; ringraft pool resume {name} tries again at once"
+    fix = f"to try again at once, run ringraft pool resume {name}"
     return PoolProblem(name, "pool_failing", needs_person or is_empty, detail, fix)
 
 
@@ -109,7 +109,7 @@ def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: 
     detail += f", which it can neither see nor give back{f' ({dollars(rate / MICROS)} an hour)' if rate else ''}"
     fix = (
         f"{accounts.way_out(provider)}; or end the machines there whose label starts with {record.label_prefix}, "
-        f"run ringraft pool remove {name} --force, and add the pool again"
+        f"and add the pool anew after ringraft pool remove {name} --force"
     )
     return PoolProblem(name, "pool_other_account", True, detail, fix)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from ringraft.problems.problem import ERROR, Notice, Problem, listed
+from ringraft.problems.problem import ERROR, Notice, Problem, listed, then_check
 
 
 def differing_states(leader: str, agrees: Mapping[str, bool], voter_count: int) -> Iterator[Problem]:
@@ -16,7 +16,7 @@ def differing_states(leader: str, agrees: Mapping[str, bool], voter_count: int) 
     if 1 + sum(agrees.values()) > voter_count / 2:
         odd = listed(differing)
     else:
-        odd = f"the voter that differs from the majority, which may be {leader} (compare with ringraft doctor)"
+        odd = f"the voter that differs from the majority, which may be {leader}"
     fix = f"stop {odd}, set its data directory aside for a bug report, and start it with an empty one"
     notice = Notice("voter_down", "The voters' states differ")
-    yield Problem("states_differ", "", ERROR, cause, fix, "cluster", notice=notice)
+    yield Problem("states_differ", "", ERROR, cause, then_check(fix), "cluster", notice=notice)

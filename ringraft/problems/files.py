@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
-from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
+from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import unlisted
 from ringraft.state.training.decide.promotion import GAMES
@@ -22,8 +22,9 @@ WORKER_DISK_S: Final = 60.0
 """A worker gets this long to make room in its cache."""
 FILES_WARNED: Final = 0.75
 NAMES_SHOWN: Final = 3
-FEWER_FILES: Final = "lower data.games_retention_s, or play more games in each item"
-FREE_SPACE: Final = "enlarge the voters' disks, or set data.games_bytes_max or data.store"
+SEE_STATUS: Final = "see ringraft data status"
+FEWER_FILES: Final = f"lower data.games_retention_s, or play more games in each item; {SEE_STATUS}"
+FREE_SPACE: Final = f"enlarge the voters' disks, or set data.games_bytes_max or data.store; {SEE_STATUS}"
 PAGE: Final = "files"
 
 Status = Mapping[str, Any]
@@ -43,7 +44,7 @@ def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     forecasts = [(one["full_in_s"], one["node_id"]) for one in status["nodes"] if one["full_in_s"] is not None]
     left_s, name = min(forecasts, default=(WARNING_S, ""))
     if (paused := tables.paused.get(GAMES)) is not None and paused.why:
-        cause, fix = f"self-play is paused: {paused.why}", f"{FREE_SPACE}; self-play then resumes by itself"
+        cause, fix = f"self-play is paused: {paused.why}", f"it resumes by itself if you {FREE_SPACE}"
         notice = Notice("disk", "The disks of the voters are full", (*FORECAST_KEYS, "disks:full"))
         yield Problem("disks_full", "", ERROR, cause, fix, PAGE, paused.since_wall_ms, notice)
     elif left_s < WARNING_S:
@@ -57,7 +58,8 @@ def short_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     for node in status["nodes"]:
         if node["is_short"] and node["is_up"]:
             name = node["node_id"]
-            fix, after_s = (FREE_SPACE, 0.0) if name.lower() in tables.voters else ("free space there", WORKER_DISK_S)
+            is_voter = name.lower() in tables.voters
+            fix, after_s = (FREE_SPACE, 0.0) if is_voter else (f"free space there; {SEE_STATUS}", WORKER_DISK_S)
             notice = Notice("disk", f"The disk of {name} is nearly full", (f"disk:{name.lower()}",), after_s)
             cause = f"{name} has {node['room_bytes'] >> 20:,} MiB left for files"
             yield Problem("disk_short", name, WARNING, cause, fix, PAGE, notice=notice)
@@ -76,31 +78,30 @@ def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
 
 def older_games(tables: Tables, fault: str | None) -> Iterator[Problem]:
     """``fault`` is why the leader cannot write or read a volume."""
-    limit, fix = tables.limits.listed_files_max, "see ringraft data status and ringraft data check"
+    limit = tables.limits.listed_files_max
     listed_by = {key: one.totals[3] - unlisted(tables, one).files for key, one in tables.datasets.items()}
     for key in [key for key, count in listed_by.items() if count > limit + UNSEALED_FILES_MAX // 2][:1]:
         why = fault or "a window reaches that far back"
         cause = (
             f"{key} lists {listed_by[key]:,} files in memory, and forgets those beyond {limit + UNSEALED_FILES_MAX:,}"
         )
-        yield Problem(
-            "older_games", key, WARNING, f"{cause}: {why}", f"{fix}, or raise campaign.listed_files_max", PAGE
-        )
+        fix = f"to list more, run ringraft config set campaign.listed_files_max={listed_by[key]}"
+        yield Problem("older_games", key, WARNING, f"{cause}: {why}", "see ringraft data check" if fault else fix, PAGE)
         return
     if fault is not None:
-        yield Problem("older_games", "", WARNING, fault, fix, PAGE)
+        yield Problem("older_games", "", WARNING, fault, "see ringraft data check", PAGE)
 
 
 def replication(status: Status) -> Iterator[Problem]:
     if fault := (status["store"] or {}).get("fault"):
-        yield Problem("store_failing", "", ERROR, fault, "see ringraft data status", PAGE)
+        yield Problem("store_failing", "", ERROR, fault, SEE_STATUS, PAGE)
     if (status["store"] or {}).get("keeps_versions"):
-        fix = f"{VERSIONS_FIX}; this warning ends when the rule has freed a test object"
+        fix = f"{VERSIONS_FIX}; this warning ends when the rule has freed a test object; {SEE_STATUS}"
         yield Problem("store_keeps_versions", "", WARNING, f"the object store {KEEPS_VERSIONS}", fix, PAGE)
     if status["waiting"]:
         cause = f"{counted(status['waiting'], 'file')} with too few copies cannot be copied now"
         down = [one["node_id"] for one in status["nodes"] if not one["is_up"]]
-        fix = f"start {listed(down)}, or see ringraft data status" if down else "see ringraft data status"
+        fix = f"start {listed(down)}, or {SEE_STATUS}" if down else SEE_STATUS
         yield Problem("too_few_copies", "", WARNING, cause, fix, PAGE)
     if status["awaits_check"]:
         fix = "wait, or run ringraft data check"
@@ -115,7 +116,7 @@ def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Ite
         f"this cluster was copied or moved, so it now writes to the folder {record.folder} in the object store, and "
         f"deletes nothing in {record.shared_folder}"
     )
-    fix = f"when the copy is gone for good, add {record.shared_folder} to data.store_adopts; do not delete that folder"
+    fix = then_check(f"keep {record.shared_folder}, and add it to data.store_adopts once no other cluster uses it")
     yield Problem("store_shared", "", WARNING, cause, fix, "cluster")
 
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.problems.training import Training, trainings
+from ringraft.state.model import Rejected
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.trainers import MIXING_SHOWN_MS, in_flight, trainer_of, trainers_of
-from ringraft.training.history.generations import rollback_line
 
 
 def of_lineages(tables: Tables) -> Iterator[Problem]:
@@ -23,7 +23,8 @@ def _shared(training: Training) -> Problem | None:
     trainers = trainers_of(tables, key)
     if len(trainers) > 1:
         cause = f"{trainers[0]} and {trainers[1]} both train it, and share its games, its best model and any state"
-        fix = f"cancel {trainers[1]}, and start it under another name"
+        noun = "loop" if trainers[1] in tables.loops else "campaign"
+        fix = f"start the second under another name, after ringraft {noun} cancel {trainers[1]}"
         return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix)
     single = next(
         (one for one in in_flight(tables, key) if one.spec.new.has_state and not trainer_of(tables, one)), None
@@ -31,7 +32,7 @@ def _shared(training: Training) -> Problem | None:
     if single is None or not trainers:
         return None
     cause = f"the training {single.spec.work_id} will change the trainer's state of {trainers[0]}"
-    fix = f"ringraft work cancel {single.spec.work_id}, unless you want that"
+    fix = f"unless you want that: ringraft work cancel {single.spec.work_id}"
     return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix, single.spec.created_wall_ms)
 
 
@@ -41,8 +42,10 @@ def _mixed(training: Training) -> Problem | None:
     if found is None or tables.wall_ms - found.wall_ms >= MIXING_SHOWN_MS:
         return None
     earlier = [one for one in generations.kept(tables, key) if one <= found.after]
-    fix = f"ringraft dataset import {key} --state DIR" if not earlier else rollback_line(key, earlier[-1]).strip("'")
-    fix = f"unless you wanted that: {fix}"
+    if earlier:
+        fix = f"unless you wanted that: ringraft model rollback {key} --to {earlier[-1]}"
+    else:
+        fix = f"no earlier state is kept, so import one if you have it; see ringraft model list {key}"
     if found.trainer:
         cause = f"{found.work_id} changed the trainer's state of {found.trainer} after generation {found.after}"
         return training.problem("lineage_mixed", WARNING, "has a mixed lineage", cause, fix, found.wall_ms)
@@ -56,5 +59,8 @@ def _abandoned_best(training: Training) -> Problem | None:
     if not training.is_running or not generations.is_abandoned(tables, key, number):
         return None
     cause = f"a rollback has abandoned generation {number}, so the games that it plays may be excluded"
-    fix = f"return to it with {rollback_line(key, number)}, or promote another model"
+    if isinstance(generations.to_go_on_from(tables, key, number), Rejected):
+        fix = f"to leave it, run ringraft model promote {key} {key}@{generations.head(tables, key)}"
+    else:
+        fix = f"to return to it, run ringraft model rollback {key} --to {number}"
     return training.problem("abandoned_best", WARNING, "plays with an abandoned model", cause, fix)

@@ -10,7 +10,7 @@ from ringraft.base.clock import STEP_LASTS_S
 from ringraft.base.topics import page_of
 from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, MemberState, health_faults
 from ringraft.membership.machines import IDLE_PERCENT, GpuUse, Machine
-from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice, Problem, counted, listed
+from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice, Problem, counted, listed, then_check
 from ringraft.responses.cluster import QuotaRefusal
 from ringraft.scheduling.speeds import keeps_being_late
 from ringraft.settings.tree import NotifySettings
@@ -59,7 +59,7 @@ def voters_down(
     for name in sorted(down):
         node_id, record = voters[name], tables.nodes.get(name)
         cause = f"no answer from {node_id}, so {up} of {len(voters)} voters are up, and {risk}"
-        fix = f"start {node_id}, or replace it with ringraft node members"
+        fix = f"start {node_id}, or replace it; see ringraft node members list"
         told = Notice("voter_down", f"Voter {node_id} is down", (f"voter_down:{name}",), settings.voter_down_s)
         since_ms = None if record is None or record.is_up else record.changed_wall_ms
         yield Problem("voter_down", node_id, ERROR, cause, fix, "cluster", since_ms, told if name in dead else None)
@@ -68,23 +68,23 @@ def voters_down(
 def failed_check(node_id: str, name: str, detail: str) -> Iterator[Problem]:
     """A failed check of a voter's ``/health``."""
     if name in VOTER_CHECKS:
-        fix = HEALTH_FIXES.get(name, HEALTH_FIXES["log"])
+        fix = then_check(HEALTH_FIXES.get(name, HEALTH_FIXES["log"]))
         yield Problem("voter_unhealthy", node_id, VOTER_CHECKS[name], f"{node_id}, {name}: {detail}", fix, "cluster")
 
 
 def overload(node_id: str, name: str, detail: str) -> Iterator[Problem]:
     """A failed check of a voter's ``/health`` that is about its requests."""
     if name == "load":
-        yield Problem("overloaded", node_id, ERROR, f"{node_id} {detail}", HEALTH_FIXES[name], "cluster")
+        yield Problem("overloaded", node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster")
     elif name == "limits":
-        yield Problem("limit_reached", node_id, ERROR, f"{node_id} {detail}", HEALTH_FIXES[name], "cluster")
+        yield Problem("limit_reached", node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster")
 
 
 def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
     """The leader's system clock is ``ahead_s`` from the time that the leader goes on using."""
     if ahead_s:
         cause = f"the clock of {node_id} has jumped {abs(ahead_s):,.0f} s {'ahead' if ahead_s > 0 else 'back'}"
-        fix = f"if that is wrong, correct it: ringraft follows it after {STEP_LASTS_S / 60:g} minutes"
+        fix = then_check(f"if that is wrong, correct it before the cluster follows it in {STEP_LASTS_S / 60:g} minutes")
         yield Problem("clock_jumped", node_id, WARNING, cause, fix, "cluster")
 
 
@@ -105,7 +105,8 @@ def unhealthy_workers(machines: Sequence[Machine]) -> Iterator[Problem]:
         node_id = members[name].node_id
         notice = Notice("out_of_service", f"Worker {node_id} is unhealthy", after_s=UNHEALTHY_S)
         cause, page = f"{node_id} takes no work: {fault}", page_of("machines", node=node_id)
-        yield Problem("worker_unhealthy", node_id, ERROR, cause, HEALTH_FIXES["machine"], page, notice=notice)
+        fix = then_check(HEALTH_FIXES["machine"])
+        yield Problem("worker_unhealthy", node_id, ERROR, cause, fix, page, notice=notice)
 
 
 def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -124,8 +125,8 @@ def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:
     if found := [one.member for one in machines if one.is_up and one.member.resources.get(UNENFORCED_KEY)]:
         first, others = found[0], [one.node_id for one in found[1:]]
         cause = f"{first.node_id} cannot enforce {str(first.resources[UNENFORCED_KEY])[:REASON_CHARS_MAX]}"
-        cause += f"; nor can {listed(others)} enforce theirs" if others else ""
-        fix = "run the worker under systemd with Delegate=yes (ringraft fleet unit --worker), or remove the settings"
+        cause += f", nor can {listed(others)} enforce theirs" if others else ""
+        fix = "remove the settings, or use a systemd unit with Delegate=yes, as from ringraft fleet unit --worker"
         yield Problem("limits_not_enforced", "", WARNING, cause, fix, page_of("machines", node=first.node_id))
 
 
@@ -151,7 +152,7 @@ def late_workers(tables: Tables, machines: Sequence[Machine]) -> Iterator[Proble
     """They slow nothing down, but they may be paid for."""
     if names := [one.member.node_id for one in machines if one.is_up and keeps_being_late(tables, one.member.node_id)]:
         cause = f"too slow to finish games before their copies on faster workers: {listed(names)}"
-        fix = "stop them, or raise the loop's num_games so that every slot has work"
+        fix = f"raise the loop's num_games so that every slot has work, or run ringraft node drain {names[0]}"
         yield Problem("workers_late", "", INFO, cause, fix, page_of("machines", node=names[0]))
 
 

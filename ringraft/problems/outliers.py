@@ -17,10 +17,10 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
     for name, one in tables.outliers.items():
         if one.since_wall_ms is not None and name not in tables.distrusts:
             cause = (
-                f"{one.node_id} is an outlier: {one.cause}; it gets no more matches, and its results since "
-                f"{rfc3339(one.since_wall_ms)} do not count, but its self-play games are still trained on"
+                f"{one.node_id} is an outlier, so it gets no more matches, and its results since "
+                f"{rfc3339(one.since_wall_ms)} do not count: {one.cause}"
             )
-            fix = f"run ringraft node distrust {one.node_id}, or ringraft node trust {one.node_id} if it is sound"
+            fix = f"unless you trust it, take its self-play games out too with ringraft node distrust {one.node_id}"
             notice = Notice(
                 "training", f"Worker {one.node_id} is an outlier", (f"worker_outlier:{name}:{one.wall_ms}",)
             )
@@ -31,6 +31,6 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
         if rival is not None and node_id not in aside and rival not in aside:
             first, second = sorted((node_id, rival))
             cause = f"{first} and {second} disagree, and no third worker tells which is right: {why}"
-            fix = f"add a worker, or read their items' output and run ringraft node distrust {first} (or {second})"
+            fix = "add a worker, or distrust the wrong one; see their results with ringraft elo history"
             notice = Notice("training", f"Workers {first} and {second} disagree")
             yield Problem("workers_disagree", first, ERROR, cause, fix, page_of("machines", node=first), None, notice)

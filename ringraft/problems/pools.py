@@ -41,4 +41,5 @@ def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySe
         after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else after_s
         notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s)
         severity = ERROR if one.is_urgent else WARNING
-        yield Problem(one.code, one.pool, severity, one.detail, one.fix, "machines", notice=notice)
+        fix = one.fix if "ringraft " in one.fix else f"{one.fix}; see ringraft pool show {one.pool}"
+        yield Problem(one.code, one.pool, severity, one.detail, fix, "machines", notice=notice)

@@ -71,9 +71,12 @@ class Problem:
     """The node, loop, pool, dataset or other thing that has the problem. Empty for the whole cluster."""
     severity: Severity
     cause: str
-    """A sentence without a full stop that names the subject and can stand alone."""
+    """One sentence without a full stop that names the subject and can stand alone."""
     fix: str
-    """What to type or to do, worded to follow the cause after a semicolon."""
+    """What to do, worded to follow the cause after a semicolon. It ends with its only command, which works as printed.
+
+    If no command repairs the problem, that one shows the details or checks the repair.
+    """
     page: str
     """The dashboard's page, from ``base.topics.page_of``."""
     since_wall_ms: int | None = None
@@ -101,6 +104,11 @@ class Problem:
             "fix": self.fix,
             "page": self.page,
         }
+
+
+def then_check(repair: str) -> str:
+    """The fix of a problem that only a person can repair."""
+    return f"{repair}; check it with ringraft doctor"
 
 
 def some_of_each_kind(problems: Sequence[T], kinds: Sequence[str], count: int) -> list[T]:

@@ -22,7 +22,7 @@ def fault_of(one: ReceiverRecord) -> str:
 
 def failing_receivers(tables: Tables) -> Iterator[Problem]:
     for name, one in sorted(tables.receivers.items()):
-        if fault := fault_of(one):
+        if fault := PAUSED if one.is_paused else one.error:
             cause = f"the receiver {name} gets no messages ({len(waiting_for(tables, one))} waiting): {fault}"
-            fix = "see ringraft notify list"
+            fix = RESUME.format(name) if one.is_paused else "see ringraft notify list"
             yield Problem("receiver_failing", name, WARNING, cause, fix, "cluster", one.failing_wall_ms)

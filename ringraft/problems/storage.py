@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ringraft.problems.problem import WARNING, Notice, Problem
+from ringraft.problems.problem import WARNING, Notice, Problem, then_check
 from ringraft.state.model import Limits
 
 ARCHIVE_WARNED: Final = 0.75
@@ -24,11 +24,11 @@ def large_archive(node_id: str, used_bytes: int, limits: Limits, is_complete: bo
         return
     cause = f"the archive of {node_id} takes {_share(used_bytes, limits.archive_bytes_max, 'archive.bytes_max')}"
     if not is_complete:
-        fix = "it removes nothing until it has copied the other voters' archives: start or remove those that are down"
+        fix = then_check("start or remove the voters that are down, whose archives it must copy before it prunes")
     elif not limits.archive_fold_after_ms:
         fix = "raise that, or fold old items of loops with: ringraft config set archive.fold_after_s=86400"
     elif limits.archive_retention_ms:
-        fix = "raise that, or lower archive.retention_s, with ringraft config set"
+        fix = f"lower archive.retention_s, or run ringraft config set archive.bytes_max={2 * used_bytes}"
     else:
         fix = f"raise that, fold an earlier release's items with archive.fold_earlier_after_s, or {PRUNE}"
     keys = ("archive:large", "archive:full")[: 1 + (used_bytes >= limits.archive_bytes_max)]
@@ -41,4 +41,5 @@ def large_output(node_id: str, used_bytes: int, bytes_max: int) -> Iterator[Prob
             f"the output and metrics of items take {_share(used_bytes, bytes_max, 'data.output_bytes_max')} on "
             f"{node_id}, and at that limit the oldest are deleted"
         )
-        yield Problem("output_large", "", WARNING, cause, "raise it on every voter, or have programs print less", PAGE)
+        fix = then_check("raise it on every voter, or have programs print less")
+        yield Problem("output_large", "", WARNING, cause, fix, PAGE)

@@ -75,9 +75,9 @@ class Training:
     def setting(self, name: str, value: int) -> str:
         """How to change a setting, given by its name in a loop."""
         if self.loop is None:
-            return f"create the training campaign anew with {CAMPAIGN_FLAGS[name]} {value}"
+            return f"create the training campaign anew with {CAMPAIGN_FLAGS[name]} {value}; see ringraft campaign list"
         if self.loop.has_ended:
-            return f"give the next loop {name}={value}"
+            return f"give the next loop {name}={value}; see ringraft loop status {self.loop.loop_id}"
         return f"ringraft loop set {self.loop.loop_id} {name}={value}"
 
 
@@ -107,11 +107,8 @@ def _input_ignored(training: Training) -> Problem | None:
     found = [one for one in training.health.unread if one.game_version == training.version]
     if not found:
         return None
-    cause = "; ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in found)
-    fix = (
-        f"read ringraft work logs {found[0].work_id}, correct the program, try it with ringraft game check DIR, "
-        "and run ringraft game add DIR"
-    )
+    cause = ", and ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in found)
+    fix = f"correct the program, and add the game again; read ringraft work logs {found[0].work_id}"
     since_ms, keys = min(one.since_wall_ms for one in found), (f"{one.game_version}:{one.subject}" for one in found)
     return training.problem("input_ignored", ERROR, "ignores an input", cause, fix, since_ms, ":".join(keys))
 
@@ -120,10 +117,8 @@ def _diverged(training: Training) -> Problem | None:
     if (found := training.health.diverged) is None:
         return None
     attempts = "1 attempt" if found.count == 1 else f"{found.count} attempts in a row"
-    cause = f"{attempts}; {found.work_id}: {found.subject}"
-    fix = f"read ringraft work logs {found.work_id}"
-    if training.loop is not None:
-        fix += f", and change a parameter with ringraft loop set {training.loop.loop_id} 'params={{\"NAME\": VALUE}}'"
+    cause = f"{attempts}, the last of {found.work_id}: {found.subject}"
+    fix = f"change a parameter, such as the learning rate; read ringraft work logs {found.work_id}"
     return training.problem("training_diverged", ERROR, "has diverged", cause, fix, found.since_wall_ms)
 
 
@@ -132,10 +127,9 @@ def _bad_file(training: Training) -> Problem | None:
     if not training.health.suspects or (found := training.health.suspects[-1]).sha256 in excluded:
         return None
     cause = f"{found.work_id} may have failed on {found.name}, the file {found.sha256.hex()}"
-    fix = f"read ringraft work logs {found.work_id}; if the file is damaged, run ringraft dataset exclude "
+    has_failed = training.loop is not None and training.loop.state == FAILED
+    fix = f"if the file is damaged, {'resume the loop after' if has_failed else 'run'} ringraft dataset exclude "
     fix += f"{training.game} --file {found.sha256.hex()}"
-    if training.loop is not None and training.loop.state == FAILED:
-        fix += f", and then ringraft loop resume {training.loop.loop_id}"
     since_ms, key = found.since_wall_ms, found.sha256.hex()
     return training.problem("training_fails_on_file", ERROR, "cannot train", cause, fix, since_ms, key)
 
@@ -150,7 +144,7 @@ def _games_excluded(training: Training) -> Problem | None:
     if len(newest) < EXCLUDED_MIN or not all(one[1].wall_ms > newest_ms and covered.excludes(*one) for one in newest):
         return None
     cause = f"the last {EXCLUDED_MIN} self-play items were excluded as they arrived, so trainings get no new games"
-    fix = f"see ringraft dataset show {training.game}; include them again, or change the model or the code that plays"
+    fix = f"include them again, or change the model or the code that plays; see ringraft dataset show {training.game}"
     return training.problem("games_excluded", WARNING, "plays games that are excluded", cause, fix)
 
 
@@ -161,9 +155,9 @@ def _games_repeat(training: Training) -> Problem | None:
         return None
     cause = (
         f"{repeated} of the last {items} self-play items wrote the same files as an earlier one, and a trainer gets "
-        f"each file once; {health.repeated_games:,} games so far"
+        f"each file once ({health.repeated_games:,} games so far)"
     )
-    fix = "seed the self-play program with {seed}, and try it with ringraft game check DIR"
+    fix = f"seed the self-play program with {{seed}}, and add the game again; see ringraft dataset show {training.game}"
     return training.problem("games_repeat", WARNING, "repeats its games", cause, fix)
 
 
@@ -180,7 +174,7 @@ def _games_wasted(training: Training) -> Problem | None:
     fix = f"widen the window: {training.setting('window_games', 2 * max(between, window))}"
     if use.used and training.loop is not None and (order := training.loop.order) is not None:
         if window >= (order.train.games or 0):
-            fix += f", or hold self-play back: {training.setting('lead_games', window)}"
+            fix = f"hold self-play back with lead_games={window}, or {fix}"
     return training.problem("games_wasted", WARNING, "wastes its games", cause, fix)
 
 
@@ -192,11 +186,11 @@ def _games_worn_out(training: Training) -> Problem | None:
         return None
     games = -(-2 * use.trained // (len(recent) * TIMES_TRAINED_MAX))
     if games > training.window_games:  # Waiting for that many would waste games, and not spare the others.
-        fix = "make fewer passes over the window in each training"
+        fix = f"make fewer passes over the window in each training; see ringraft dataset show {training.game}"
     else:
         order = training.loop and training.loop.order
         lead = f" lead_games={games}" if order and 0 < order.lead_games < games else ""
-        fix = f"train less often: {training.setting('num_games', games)}{lead}; if a training reads only a part of "
-        fix += 'its window, report that part in its result, as in {"passes": 0.1}'
+        fix = 'if a training reads only a part of its window, report that as in {"passes": 0.1}, or else '
+        fix += f"train less often: {training.setting('num_games', games)}{lead}"
     cause = f"each game is trained on about {times:,.0f} times, so the model may learn them by heart"
     return training.problem("games_worn_out", WARNING, "wears its games out", cause, fix)

@@ -18,7 +18,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed
-from ringraft.state.waiting.stuck import why_waits
+from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 
 SETTLE_S: Final = 5.0
@@ -37,7 +37,7 @@ def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
     for name, loop in tables.loops.items():
         if loop.state == FAILED and newest_ms[loop.key] <= loop.changed_wall_ms:
             cause = f"{name} failed: {loop.why}"
-            fix = f"see ringraft loop status {name}, remove the cause, and run ringraft loop resume {name}"
+            fix = f"remove the cause, and run ringraft loop resume {name}"
             severity = ERROR if wall_ms - loop.changed_wall_ms < RECENT_MS else WARNING
             page = page_of("plan", "loop", name)
             yield Problem("loop_failed", name, severity, cause, fix, page, loop.changed_wall_ms)
@@ -60,6 +60,8 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             # Whoever pauses a work type knows of it, and a training that is not due yet holds nothing up.
             later = {shape_of(tables, loop.order.train)} if loop.order else set()
             why, notice = _why_waits(tables, due | later), None
+        if why and why.endswith(SEE_POOLS):
+            why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS
         if why:
             cause, page = f"{name} is stuck: {why}", page_of("plan", "loop", name)
             yield Problem("loop_stuck", name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
@@ -123,11 +125,12 @@ def restarting_items(tables: Tables) -> Iterator[Problem]:
         count, name = max(found)
         others = f" (and {counted(len(found) - 1, 'more item')})" if len(found) > 1 else ""
         cause = (
-            f"item {name}{others} was released {count} times in a row without a new checkpoint, and lost its work "
-            f"each time; it fails at {restarts.limit_of(tables.items[name.lower()])}"
+            f"item {name}{others} was released {count} times in a row without a new checkpoint, lost its work "
+            f"each time, and fails at {restarts.limit_of(tables.items[name.lower()])}"
         )
         notice = Notice("group_failed", f"Item {name} keeps starting again")
-        yield Problem("items_restarting", "", WARNING, cause, restarts.ADVICE, page_of("item", name), notice=notice)
+        fix = f"{restarts.ADVICE}; see ringraft work show {name}"
+        yield Problem("items_restarting", "", WARNING, cause, fix, page_of("item", name), notice=notice)
 
 
 def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
@@ -145,10 +148,10 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
             f"{item.grant.node_id}, and {usual}"
         )
         if item.spec.id in tables.copies:
-            cause += f"; a copy runs on {tables.copies[item.spec.id].grant.node_id}"
+            cause += f", so a copy runs on {tables.copies[item.spec.id].grant.node_id}"
         if others:
             cause += f" (and {counted(len(others), 'more item')})"
-        fix = f"read ringraft work logs {name}; if it hangs, restart that worker, and give the stage a timeout_s"
+        fix = f"if it hangs, restart that worker, and give the stage a timeout_s; read ringraft work logs {name}"
         notice = Notice("loop_failed", f"An item of {key} seems to hang")
         yield Problem("items_hung", key, WARNING, cause, fix, page_of("item", name), notice=notice)
 
@@ -156,7 +159,8 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
 def full_queue(tables: Tables) -> Iterator[Problem]:
     if (count := len(tables.items)) >= tables.limits.items_max:
         cause = f"the queue is full: {count} of {tables.limits.items_max} items, so new ones are refused"
-        yield Problem("queue_full", "", ERROR, cause, "wait for items to end, or cancel some", "work")
+        fix = "wait for items to end, or cancel some; see ringraft work list"
+        yield Problem("queue_full", "", ERROR, cause, fix, "work")
 
 
 def paused_types(tables: Tables) -> Iterator[Problem]:
@@ -171,9 +175,9 @@ def work_without_workers(tables: Tables) -> Iterator[Problem]:
     for demand in unmet_demands(tables):
         name, needs = demand["work_type"], " ".join(_needs(demand))
         cause = f"{counted(demand['count'], f'{name} item')} cannot run{needs and f' ({needs})'}: {demand['detail']}"
-        fix = "start a worker that can, or see ringraft work why ID"
+        fix = "start a worker that can; see what the others have with ringraft node list"
         if tables.pools:
-            fix = "ringraft pool list shows whether a pool rents a machine for that; see also ringraft work why ID"
+            fix = "see whether a pool rents a machine for that with ringraft pool list"
         yield Problem("no_worker", name, WARNING, cause, fix, _pending(name))
 
 

@@ -62,6 +62,7 @@ class Market:
     misdirected: int = 0
     """The deletions that went to another account, where the id may be another machine's."""
     first_phase: Phase = Phase.STARTING
+    is_stuck: bool = False
     stock: list[Offer] = field(
         default_factory=lambda: [
             Offer(f"o{n}", "RTX 4090", 1, round(0.3 + n / 100, 2), f"h{n}", 4, 32, 24) for n in range(30)
@@ -153,7 +154,9 @@ class Access:
             shown = [one for one in market.live() if one.listed_ms <= market.clock.wall_ms()]
             shown = [one for one in shown if one.owner == self.owner]
             page = shown[len(found) : len(found) + PAGE]
-            found += [Machine(one.id, one.label, one.phase, one.price, one.host) for one in page]
+            found += [
+                Machine(one.id, one.label, one.phase, one.price, one.host, is_stuck=market.is_stuck) for one in page
+            ]
             if len(page) < PAGE:
                 break
             await advance(0.3)

@@ -175,7 +175,7 @@ def test_wasted_games_name_both_settings_and_either_ends_the_waste():
     run.generations(3, items=10)
     problem = run.problems["games_wasted"]
     assert "60%" in problem.cause and run.use["unused_games"] == 5 * 12
-    assert f"loop set {LOOP} window_games=40" in problem.fix and f"loop set {LOOP} lead_games=8" in problem.fix
+    assert f"loop set {LOOP} window_games=40" in problem.fix and "lead_games=8" in problem.fix
     run.generations(1, items=4)
     assert run.problems == {}
 
@@ -197,13 +197,13 @@ def test_passes_over_the_window_count_and_too_many_wear_games_out(passes, times)
 
 @pytest.mark.parametrize(
     ("passes", "lead_games", "ending"),
-    [(30, 0, "num_games=10;"), (30, 4, "num_games=10 lead_games=10;"), (30, 16, "num_games=10;"), (200, 0, None)],
+    [(30, 0, "num_games=10"), (30, 4, "num_games=10 lead_games=10"), (30, 16, "num_games=10"), (200, 0, None)],
 )
 def test_the_advice_on_worn_out_games_is_accepted_by_the_loop_and_wastes_none(passes, lead_games, ending):
     run = Run(window_games=16, lead_games=lead_games)
     run.generations(9, passes=passes)
     fix = run.problems["games_worn_out"].fix
-    assert f"loop set {LOOP} {ending}" in fix if ending else "passes" in fix and "num_games" not in fix
+    assert fix.endswith(f"loop set {LOOP} {ending}") if ending else "passes" in fix and "num_games" not in fix
 
 
 @given(st.lists(st.integers(2, 9), min_size=1, max_size=8), st.integers(1, 12))

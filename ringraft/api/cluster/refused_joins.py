@@ -30,7 +30,7 @@ REASONS: Final = {
     "revoked": ("the join token {} was revoked", _AGAIN),
     "used_up": ("the join token {} is used up", _AGAIN),
     "other_node": ("the join token {} is for another node id", _AGAIN),
-    "full": ("the join token {} has no room for more workers", "use another join token, or revoke one with --workers"),
+    "full": ("the join token {} has no room for more workers", f"revoke its workers, or {NEW_TOKEN}"),
     WRONG: ("this cluster does not know the join token", f"if the machines are yours, {NEW_TOKEN}"),
 }
 """The reason and the fix. A worker whose node id is taken tries another, and a revoked one was meant to stay out."""

@@ -12,7 +12,7 @@ from aiohttp import web
 from ringraft.api.cluster.release import Packer
 from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.service import Service
-from ringraft.problems.problem import ERROR, WARNING, Problem
+from ringraft.problems.problem import ERROR, WARNING, Problem, then_check
 
 ASK_S: Final = 15.0
 ASK_DEADLINE_S: Final = 30.0
@@ -41,7 +41,8 @@ class ReleaseFaults:
     def problems(self) -> Iterator[Problem]:
         """One for each voter with a fault. They are errors if no voter is left to serve a new machine."""
         faults = self._others | {self._service.node_id: self._packer.fault()}
-        severity, fix = ERROR if all(faults.values()) else WARNING, "the voter tries again every minute"
+        severity = ERROR if all(faults.values()) else WARNING
+        fix = then_check("the voter tries again every minute")
         for name, fault in sorted(faults.items()):
             if fault:
                 cause = f"voter {name} cannot pack its release for new machines: {fault}"

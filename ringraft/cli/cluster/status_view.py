@@ -72,7 +72,7 @@ def _line(word: str, style: str, text: str) -> Text:
 
 def _problem(one: Answer) -> str:
     since = f" (began {ago(one['since'])})" if one["since"] else ""
-    return f"{shortened(' '.join(one['cause'].split()), CAUSE_CHARS_MAX)}; {one['fix']}{since}"
+    return f"{shortened(' '.join(one['cause'].split()), CAUSE_CHARS_MAX)}{since}; {one['fix']}"
 
 
 def _out_of_service(seen: Answer) -> list[Answer]:

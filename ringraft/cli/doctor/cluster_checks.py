@@ -20,7 +20,7 @@ from ringraft.cli.support.output import plural
 from ringraft.client import ApiError, Client, ClientError
 from ringraft.client.cluster import UNTRUSTED
 from ringraft.client.nodes import RELAY, Nodes, Raft
-from ringraft.problems.problem import FILE_KINDS, HEALTH_FIXES
+from ringraft.problems.problem import FILE_KINDS, HEALTH_FIXES, then_check
 from ringraft.settings.exposure import REPORT_KEY
 
 REQUEST_TIMEOUT_S = 3.0
@@ -43,6 +43,8 @@ OF_CLUSTER = ("files", "pools", "quorum", "joins", "release")
 """The checks whose subject is always the cluster."""
 ONLY_WARNED = ("voter_down", "worker_out_of_service", "queue_full", "loop_failed", "loop_stuck", "quarantine")
 """Errors that do not change the exit code, because scripts rely on it for the cluster's own faults."""
+
+LESS_LOAD = "the voters are overloaded: stop some clients or workers, and run this again"
 
 Answer = Mapping[str, Any]
 
@@ -85,6 +87,10 @@ async def cluster_findings(client: Client) -> list[Finding]:
         if UNTRUSTED in str(error) and any(one.check == "certificate" for one in found):
             return found
         fix = "start a node, or pass --addr HOST:PORT of a running one"
+        if _is_overloaded(asked) or (isinstance(error, ApiError) and error.status == 429):
+            fix = LESS_LOAD
+        elif any(isinstance(one, Health) for one in asked):
+            fix = "a node runs, but does not give its status; run this again, and read its log"
         if isinstance(error, ApiError) and error.status in (401, 403):
             fix = "pass a token with read access: --token-file FILE"
             return [*found, fail("secrets", "cluster", str(error), fix)]
@@ -103,8 +109,9 @@ async def cluster_findings(client: Client) -> list[Finding]:
     asked += await asyncio.gather(*(_health(client, RELAY + name) for name in relayed if relayed[name] == "alive"))
     # A node that is known under two addresses answers twice.
     answers = list({one.node_id: one for one in asked if isinstance(one, Health)}.values())
+    is_overloaded = _is_overloaded(asked)
     found += _ports(asked)
-    found += _quorum(cluster)
+    found += _quorum(cluster, {one.node_id for one in answers}, is_overloaded=is_overloaded)
     found += _versions(answers)
     found += _clocks(answers)
     found += _health_checks(answers)
@@ -140,6 +147,10 @@ def _time_s(text: Any) -> float | None:
         return None
 
 
+def _is_overloaded(asked: Sequence[Health | tuple[str, str]]) -> bool:
+    return any(isinstance(one, Health) and "load" in dict(one.failed) for one in asked)
+
+
 def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
     for one in asked:
         if isinstance(one, Health):
@@ -152,19 +163,33 @@ def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
             yield fail("certificate", one[0], refused[1], refused[2])
         else:
             fix = "start the node, and open this port in its firewall"
+            if _is_overloaded(asked) and not one[1].startswith("cannot connect"):
+                fix = LESS_LOAD
             yield fail("ports", one[0], one[1], fix)
 
 
-def _quorum(cluster: Answer) -> Iterator[Finding]:
+def _quorum(cluster: Answer, running: set[str], *, is_overloaded: bool) -> Iterator[Finding]:
+    """``running`` are the nodes that have answered this command, whatever the cluster says of them."""
     alive, total, needed = cluster["voters_alive"], len(cluster["voters"]), cluster["quorum_size"]
     observed = f"{alive} of {total} voters answer, quorum is {needed}; leader {cluster['leader_id'] or 'none'}"
     down = [row["node_id"] for row in cluster["voters"] if not row.get("alive", True)]
-    if not cluster["has_quorum"] or not cluster["leader_id"]:
-        fix = f"start {', '.join(down)}; if they are lost, see ringraft recover" if down else "wait a few seconds"
-        yield fail("quorum", "cluster", observed, fix)
+    is_stopped = not cluster["has_quorum"] or not cluster["leader_id"]
+    silent, unheard = (", ".join(name for name in down if (name in running) == runs) for runs in (False, True))
+    fixes = []
+    if is_overloaded:
+        fixes.append(LESS_LOAD)
+    elif unheard:
+        fixes.append(f"check the network and the load of {unheard}, which this command reaches")
+    if silent and is_overloaded:
+        fixes.append(f"{silent} may only be too busy to answer")
+    elif silent and is_stopped:
+        fixes.append(f"start {silent}; if they are lost, see ringraft recover")
+    elif silent:
+        fixes.append(f"start {silent}, or replace lost voters with ringraft node members")
+    if is_stopped:
+        yield fail("quorum", "cluster", observed, "; ".join(fixes) or "wait a few seconds")
     elif down:
-        fix = f"start {', '.join(down)}, or replace lost voters with ringraft node members"
-        yield warn("quorum", "cluster", observed, fix)
+        yield warn("quorum", "cluster", observed, "; ".join(fixes))
     elif total < 3:
         yield warn("quorum", "cluster", observed, "run three or five voters to tolerate a failure")
     else:
@@ -311,7 +336,7 @@ def _listed(problems: Mapping[str, Any], cluster: Answer, answers: Sequence[Heal
             check = "pools" if kind.startswith("pool_") else CHECKS.get(kind, kind.replace("_", " "))
             subject = "cluster" if check in OF_CLUSTER else one["subject"] or "cluster"
             make = fail if one["severity"] == "error" and kind not in ONLY_WARNED else warn
-            yield make(check, subject, one["cause"], one["fix"])
+            yield make(check, subject, one["cause"], one["fix"].removesuffix(then_check("")))
     if more := problems["total"] - len(problems["items"]):
         yield warn("problems", "cluster", f"{more} more are not listed", "fix those above, and run this again")
 

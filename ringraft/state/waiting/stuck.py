@@ -7,6 +7,8 @@ from ringraft.state.queue.scheduling.policy import eligible_workers, is_quaranti
 from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
 
+SEE_POOLS = "see ringraft pool list"
+
 
 def why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     """None if a worker can take them, or if a pool is starting the first one."""
@@ -22,4 +24,4 @@ def why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     is_starting = any(one.state in (REQUESTED, BOOTING) for one in tables.machines.values())
     if is_starting and not any(node.is_worker and node.is_up for node in tables.nodes.values()):
         return None
-    return f"{why}; see ringraft pool list"
+    return f"{why}; {SEE_POOLS}"

@@ -70,7 +70,7 @@ async def test_limits_that_workers_cannot_enforce_are_one_problem_while_they_are
     one = Member("w7", MemberState.ALIVE, 1, (), ("worker",), 0.1, {UNENFORCED_KEY: "worker.item_cpus=2, because so"})
     members = membership.members() | {"w7": one, "w8": replace(one, node_id="w8")}
     monkeypatch.setattr(membership, "members", lambda: members)
-    cause = "w7 cannot enforce worker.item_cpus=2, because so; nor can w8 enforce theirs"
+    cause = "w7 cannot enforce worker.item_cpus=2, because so, nor can w8 enforce theirs"
     assert await listed(client, "kind", "severity", "cause") == [("limits_not_enforced", "warning", cause)]
     members |= {"w7": replace(one, resources={}), "w8": replace(members["w8"], state=MemberState.LEFT)}
     cluster.clock.advance_ms(60_000)

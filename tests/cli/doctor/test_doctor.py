@@ -66,6 +66,19 @@ async def test_doctor_sends_workers_no_credential_and_tolerates_bad_responses(he
     assert ports["http://host/with/a/path?"] == "fail"
 
 
+@pytest.mark.parametrize(("is_overloaded", "answers"), [(True, True), (True, False), (False, True), (False, False)])
+async def test_doctor_advises_to_start_only_a_voter_that_seems_to_be_down(is_overloaded: bool, answers: bool) -> None:
+    with FakeNode() as voter, FakeNode() as other:
+        script_cluster(voter, other, health={"node_id": "n3" if answers else "w1"})
+        voter.answers["GET", "/health"][1]["checks"].append({"name": "load", "ok": not is_overloaded})
+        status = voter.answers["GET", "/status"][1]
+        status["voters"].append({"node_id": "n3", "url": None, "alive": False})
+        status.update(leader_id=None, has_quorum=False, quorum_size=2)
+        async with Client([voter.address], token=TOKEN) as client:
+            [fix] = [one.fix for one in await cluster_findings(client) if one.check == "quorum"]
+    assert ("start n3" in fix, "overloaded" in fix) == (not (is_overloaded or answers), is_overloaded)
+
+
 def test_doctor_says_why_items_have_no_cgroups() -> None:
     found = [
         [(one.level, one.observed) for one in _cgroups({"node_id": "w1", "worker": worker})]
