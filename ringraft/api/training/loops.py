@@ -16,7 +16,7 @@ from ringraft.api.server import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import branches, plans, safeguards
+from ringraft.api.training import branches, continuation, plans, rollback_games, safeguards
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -45,8 +45,9 @@ from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.worker.task import ArgumentError
 
-KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, report_running, STAGES)
-FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed")
+BODY = replace(loop.BODY, fields={**loop.BODY.fields, **continuation.FIELDS})
+KIND = plans.Kind("loop", plans.with_needs(BODY), loop.Loop.of, report_running, STAGES)
+FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed", continuation.KEEP)
 """The fields that cannot be changed while a loop runs."""
 NAMED = {"id": Field(ID, "The loop's id or the start of it, or the name of its experiment or game.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
@@ -78,14 +79,19 @@ class Loops(plans.Plans):
             started["warnings"] += lineage_warnings.of_trainer(
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
+            if (takes_best or config.get("model")) and not call.body.get(continuation.KEEP):
+                started["warnings"] += continuation.warnings(tables, record)
         return started
 
     async def _request(self, call: Call) -> Body:
         tables = call.node.replica.machine.tables
         body = variants.with_game(tables, dict(call.body), STAGES)
-        defaults = game_catalog.of_config(tables, body).loop_defaults
-        safeguards.admit(call, defaults)
-        return with_defaults(defaults, body)
+        game = game_catalog.of_config(tables, body)
+        safeguards.admit(call, game.loop_defaults)
+        if body.pop(continuation.KEEP, False):
+            key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
+            return continuation.with_kept(tables, key, body, {*CHANGEABLE, "endless"})
+        return with_defaults(game.loop_defaults, body)
 
     def _needs_leader(self, body: Body) -> bool:
         return True
@@ -150,9 +156,14 @@ class Loops(plans.Plans):
     async def recover(self, call: Call) -> LoopRecovered:
         """Take a loop back to a generation, with the settings and the code that trained it."""
         await at_leader(call)
-        op, warnings = safeguards.recovery_of(call, _id_of(call.node.replica.machine.tables, call.body["id"]))
+        tables = call.node.replica.machine.tables
+        name = _id_of(tables, call.body["id"])
+        op, warnings = safeguards.recovery_of(call, name)
+        key = tables.loops[name].key
+        protected_from = rollback_games.first_protected(tables, key)
         verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(RECOVER))
         recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
+        warnings += await rollback_games.warnings_after(call, key, recovered["generation"], protected_from)
         return {**recovered, "warnings": warnings}
 
     async def change(self, call: Call) -> LoopChanged:

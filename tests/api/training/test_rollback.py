@@ -364,6 +364,22 @@ async def test_a_rollback_warns_of_games_that_are_gone(run):
         assert done["warnings"] == [Naming("2 of the 2 files", "gone")]
 
 
+async def test_a_loop_that_continues_a_run_warns_of_other_settings_or_keeps_them(run):
+    async def settings(loop):
+        return (await run.get(f"/loop/status?id={loop}"))["settings"]
+
+    assert (await run.api.post("/loop/start", TOY | {"keep_settings": True}))[0] == 404
+    first = (await run.post("/loop/start", **TOY, **SIZES, generations=1, final_games=2, params={"width": 7}))["id"]
+    await run.until(lambda _: False)
+    second = await run.post("/loop/start", **TOY, **SIZES | {"num_games": 4})
+    line = f"""ringraft loop set {second["id"]} num_games=2 'params={{"width": 7}}'"""
+    assert Naming("num_games from 2 to 4", "params.width from 7 to 1", "keep_settings", line) in second["warnings"]
+    await run.post("/loop/cancel", id=second["id"])
+    third = await run.post("/loop/start", **TOY, keep_settings=True, judge_games=4)
+    assert await settings(third["id"]) == await settings(first) | {"judge_games": 4}
+    assert Naming("continues") not in third["warnings"]
+
+
 async def test_a_model_does_not_reach_a_trainer_that_reads_only_its_state(run):
     await run.start("endless")
     await run.until_after(2, "training")

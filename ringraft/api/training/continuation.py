@@ -1,0 +1,68 @@
+"""A loop that continues a run: ``keep_settings``, and the warning about settings that differ from the last loop's."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Container, Mapping
+from typing import Any
+
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import Boolean, Field
+from ringraft.games.loop_fields import with_defaults
+from ringraft.state.records import LoopRecord
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
+from ringraft.state.training.decide.change import differences
+from ringraft.training.history.experiments import params_of
+from ringraft.training.history.loops import settings_of
+
+KEEP = "keep_settings"
+FIELDS = {KEEP: Field(Boolean(), "Take the settings that are left out from the loop that trained this run last.")}
+UNCOMPARED = ("generations", "final_games", "games_from")
+"""The first two say when a loop ends, and the last has a warning of its own."""
+
+
+def last_trainer(tables: Tables, key: str) -> LoopRecord | None:
+    """The run's last loop before its newest model. One that was started by mistake and cancelled does not count."""
+    newest = generations.generation(tables, key, generations.newest(tables, key))
+    own = (one for one in tables.loops.values() if one.key == key and newest and one.created_wall_ms < newest.wall_ms)
+    return max(own, key=lambda one: one.created_wall_ms, default=None)
+
+
+def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
+    """Fill a request with those ``names`` of the last loop's settings that it leaves out. Raises Problem."""
+    if (earlier := last_trainer(tables, key)) is None:
+        raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {key} is on record; leave it out")
+    kept = {name: value for name, value in settings_of(earlier).items() if name in names}
+    filled = with_defaults(kept, body)
+    if "params" in kept:
+        params = {name: value for name, value in params_of(kept).items() if name not in body}
+        filled["params"] = params | params_of(body)
+    return filled
+
+
+def warnings(tables: Tables, loop: LoopRecord) -> list[str]:
+    """For a loop that was just started, and goes on from its run's model or state."""
+    earlier = last_trainer(tables, loop.key)
+    if earlier is None or not earlier.has_ended:
+        return []
+    found = [one for one in differences(tables, earlier, given_settings(loop)) if one.name not in UNCOMPARED]
+    if not found:
+        return []
+    fix = f"cancel it, and start it with {KEEP}=true in their place"
+    if all(one.old is not None for one in found):
+        fix += f", or run {_set_line(loop, {one.name: one.old for one in found})}"
+    return [f"this loop continues {loop.key}, but changes {text_of(found)}; to go on with the old settings, {fix}"]
+
+
+def _set_line(loop: LoopRecord, values: Mapping[str, Any]) -> str:
+    fields: dict[str, Any] = {}
+    for name, value in values.items():
+        if name.startswith(PARAMS_PREFIX):
+            fields.setdefault("params", {})[name.removeprefix(PARAMS_PREFIX)] = value
+        else:
+            fields[name] = value
+    words = (f"{name}={value if isinstance(value, str) else json.dumps(value)}" for name, value in fields.items())
+    return shlex.join(("ringraft", "loop", "set", loop.loop_id, *words))
