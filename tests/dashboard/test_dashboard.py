@@ -459,6 +459,8 @@ async def test_a_point_of_the_elo_curve_leads_to_a_game_of_its_generation(page, 
             await page.click("#viewer input")
             await page.shows("#move", "1 of 2")
             assert await page.evaluate(TOO_WIDE) == await page.unlabelled_controls() == []
+        await page.go("#/training/hex5_2p")
+        await page.screenshot(tmp_path / "marks.png")
 
 
 async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):

@@ -29,7 +29,8 @@ import {
 /**
  * @typedef {import("./games.js").Address} Address
  * @typedef {{ name: string, sha256: string, bytes: number, is_viewable: boolean }} Artifact
- * @typedef {{ stage: string, node: string, opponent: string | null, opponent_generation: number | null }} Source
+ * @typedef {{ opponent: string | null, opponent_generation: number | null }} Opponent
+ * @typedef {{ generation: number, stage: string, node: string } & Opponent} Source
  * @typedef {Artifact & Source} RecordFile
  */
 
@@ -100,7 +101,11 @@ export function view(loaded, { path: [, config, given], params }) {
   const previous = neighbours.find((row) => row.generation < generation);
   const next = neighbours.find((row) => row.generation > generation);
   const badges = [details?.is_best && badge("Best", "green"), details?.is_abandoned && badge("Abandoned", "amber")];
-  const links = viewable.map((file, index) => [[muted(index + 1), sourceOf(file)], hrefWith({ file: file.sha256, game: null }), file === chosen]);
+  const links = viewable.map((file, index) => [
+    [muted(index + 1), sourceOf(file)],
+    hrefWith({ file: file.sha256, game: null }),
+    file === chosen,
+  ]);
   return [
     h(
       "div",
@@ -121,8 +126,9 @@ export function view(loaded, { path: [, config, given], params }) {
 }
 
 /** @param {Source} source */
-function sourceOf({ stage, opponent, opponent_generation: generation }) {
+function sourceOf({ generation: own, stage, opponent, opponent_generation: generation }) {
   if (stage === "selfplay") return "Self-play";
+  if (generation === own) return "Against itself";
   return `Against ${generation === null ? shortHash(opponent).slice(0, 24) : `generation ${generation}`}`;
 }
 
