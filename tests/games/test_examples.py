@@ -144,7 +144,7 @@ def test_the_setup_of_alphazero_installs_only_what_the_machine_needs(tmp_path, n
 def test_alphazero_fails_if_it_cannot_use_the_gpu_that_it_was_given():
     need_module("torch")
     environment = {"PATH": search_path(), "PYTHONDONTWRITEBYTECODE": "1", "CUDA_VISIBLE_DEVICES": "GPU-lost"}
-    for script in ("worker.py", "train.py"):
+    for script in ("network.py", "train.py"):
         ended = subprocess.run(
             ["python3", script],
             cwd=EXAMPLES / "alphazero",
