@@ -17,6 +17,8 @@ NEAR_MODELS: Final = 3
 """A model's last so many ancestors are no yardsticks."""
 MODELS_MAX: Final = 50
 """The newest models whose games are tested."""
+ONE_SIDED_SCORE: Final = 0.8
+"""An agent that loses or wins more than this is no yardstick, because real engines drop a few games to anyone."""
 CLEAR_ERRORS: Final = 3.0
 """Games that show a gain of this many standard errors contradict no "Yes", even if the ratings overstate it."""
 
@@ -42,7 +44,7 @@ def contradict_gain(ratings: Ratings, models: Sequence[str]) -> bool:
         rated_variance += weight**2 * match.games * rated * (1 - rated)
     if seen > CLEAR_ERRORS * math.sqrt(flat_variance):
         return False
-    # Less than a game is no contradiction: the ratings never predict that an agent loses all of its games.
+    # Less than a game is no contradiction.
     return seen < predicted / 2 and predicted - seen > max(1.0, math.sqrt(rated_variance))
 
 
@@ -63,6 +65,8 @@ def _terms(ratings: Ratings, models: Sequence[str]) -> Iterator[_Term]:
     for played in by_agent.values():
         games = sum(match.games for _, match, _ in played)
         score = sum(match.points for _, match, _ in played) / games
+        if max(score, 1 - score) > ONE_SIDED_SCORE:
+            continue
         middle = sum(place * match.games for place, match, _ in played) / games
         for place, match, rated in played:
             yield _Term(2 * (place - middle) / len(tested), match, rated, score)

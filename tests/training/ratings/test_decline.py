@@ -56,3 +56,11 @@ def test_beating_the_last_ancestors_is_a_yes_unless_the_yardsticks_show_no_gain(
             games.append(match(model, "random", agent_wins, 40 - agent_wins))
     found = verdict(rate(games), MODELS, "g11")
     assert (found.state, found.is_contradicted) == (state, state is State.UNCLEAR)
+
+
+def test_a_few_games_dropped_to_a_weak_agent_contradict_no_gain():
+    """These are the decisive games of a KataGo run."""
+    against_agent = [match("g1", "random", 84, 7), match("g2", "random", 83, 10), match("g3", "random", 22, 1)]
+    early = [match("g2", "g1", 17, 14), match("g3", "g2", 15, 8), match("g3", "g1", 46, 4)]
+    late = [match("g4", "g3", 49, 3), match("g4", "g2", 45, 1), match("g5", "g4", 87, 8)]
+    assert verdict(rate([*against_agent, *early, *late]), MODELS[1:6], "g5").state is State.GAINING
