@@ -17,6 +17,7 @@ import asyncio
 import gc
 import itertools
 import json
+import logging
 import random
 import time
 from collections import Counter
@@ -30,7 +31,7 @@ from rich.console import Console
 from rich.progress import track
 
 from bench.cluster import Cluster
-from chaos.live.light_client import NO_ANSWER, LightClient
+from chaos.live.light_client import NO_ANSWER, LightClient, Response
 from ringraft.client import Client, ClientError
 from ringraft.node.process import connections_allowed
 from ringraft.reach.backoff import pause_s
@@ -38,6 +39,8 @@ from ringraft.reach.backoff import pause_s
 FEW_CALLERS: Final = (64, 256)
 BEST_S, AFTER_S = 5, 15
 PERIOD_S, CALLERS_MAX = 2.0, 10_000
+HANDSHAKES_MAX: Final = 256
+"""With more TLS handshakes at once, this process would be overloaded before the leader."""
 LEASE_S: Final = 10.0
 SLOW_S: Final = 0.5
 """The cluster is normal again once no answer takes this long, and none is a refusal."""
@@ -53,6 +56,7 @@ class Load:
 
     def __init__(self, url: str, ssl: SSLContext | None, *, backs_off: bool) -> None:
         self._url, self._ssl, self._backs_off = url, ssl, backs_off
+        self._handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self._numbers = itertools.count()
         self.tasks: list[asyncio.Task[None]] = []
         self.statuses: Counter[int] = Counter()
@@ -85,7 +89,11 @@ class Load:
         key, rounds = str(next(self._numbers)), 0
         while True:
             began_s = time.monotonic()
-            response = await client.post(path, body, key)
+            if self._ssl and not client.is_connected:
+                async with self._handshakes:
+                    await client.connect()
+            may_send = client.is_connected or not self._ssl
+            response = await client.post(path, body, key) if may_send else Response(NO_ANSWER)
             self.statuses[response.status] += 1
             is_done = 200 <= response.status < 300
             if not is_done or time.monotonic() - began_s > SLOW_S:
@@ -176,6 +184,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
 
 
 async def run(options: argparse.Namespace) -> dict[str, Any]:
+    logging.getLogger("asyncio").disabled = options.tls  # uvloop logs each handshake that is cancelled.
     async with Cluster(voters=3, has_tls=options.tls) as cluster:
         return await measure(cluster, options)
 

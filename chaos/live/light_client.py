@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
@@ -43,15 +44,28 @@ class LightClient:
             self.close()
             return Response(NO_ANSWER)
 
+    @property
+    def is_connected(self) -> bool:
+        return self._streams is not None and not self._streams[1].is_closing()
+
+    async def connect(self) -> None:
+        """Try to connect ahead of a request."""
+        with suppress(OSError):
+            async with asyncio.timeout(TRY_S):
+                await self._connection()
+
     def close(self) -> None:
         if self._streams is not None:
             self._streams[1].transport.abort()
             self._streams = None
 
-    async def _send(self, request: str) -> Response:
-        if self._streams is None or self._streams[1].is_closing():
+    async def _connection(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        if self._streams is None or not self.is_connected:
             self._streams = await asyncio.open_connection(self._url.hostname, self._url.port, ssl=self._ssl)
-        reader, writer = self._streams
+        return self._streams
+
+    async def _send(self, request: str) -> Response:
+        reader, writer = await self._connection()
         writer.write(request.encode())
         head = await reader.readuntil(b"\r\n\r\n")
         length, retry_after = LENGTH.search(head), RETRY_AFTER.search(head)

@@ -19,9 +19,11 @@ import secrets
 import select
 import socket
 import ssl
+import struct
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -44,7 +46,11 @@ TLS_SHUTDOWN_S: Final = 1.0
 HANDSHAKES_MAX: Final = 2
 """TLS handshakes that begin in one iteration of the event loop. Each costs more than a request, and Raft waits."""
 ACCEPTS_MAX: Final = 16
-"""The same for connections without TLS."""
+"""The same for connections without TLS, and for those that are closed without a handshake."""
+HELLO_AGE_S_MAX: Final = 1.0
+"""While connections keep waiting to be accepted, one that has waited this long gets no handshake."""
+LAST_DATA_MS: Final = struct.Struct("52xI")
+"""``tcpi_last_data_recv`` in Linux's ``struct tcp_info``."""
 REFUSAL_REUSED_S: Final = 0.1
 """The refusals of one lane share their response, with its request id, for this long."""
 HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
@@ -382,6 +388,15 @@ def _has_event(one: socket.socket, event: int) -> bool:
     return bool(polling.poll(0))
 
 
+def _silent_s(accepted: socket.socket) -> float:
+    """The time since data last arrived, or 0 if the system does not tell."""
+    if sys.platform == "linux":
+        with suppress(OSError, struct.error):
+            info = accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, LAST_DATA_MS.size)
+            return int(LAST_DATA_MS.unpack(info)[0]) / 1000
+    return 0.0
+
+
 class Listener:
     """Accepts connections and runs their TLS handshakes.
 
@@ -429,7 +444,8 @@ class Listener:
             self._loop.add_reader(self._bound.fileno(), self._accept)
 
     def _accept(self) -> None:
-        for _ in range(HANDSHAKES_MAX if self._contexts else ACCEPTS_MAX):
+        handshakes = 0
+        for _ in range(ACCEPTS_MAX):
             try:
                 accepted, (address, *_) = self._bound.accept()
             except (BlockingIOError, ConnectionAbortedError):
@@ -443,10 +459,25 @@ class Listener:
                 return
             accepted.setblocking(False)
             tls = self._contexts
+            if tls and self._is_hopeless(accepted):
+                accepted.close()
+                self._limiter.count("handshake")
+                continue
             task = self._loop.create_task(self._open_tls(accepted, address, tls) if tls else self._open(accepted))
             self._opening.add(task)
             task.add_done_callback(self._opening.discard)
+            handshakes += tls is not None
+            if handshakes == HANDSHAKES_MAX:
+                break
         self._note_backlog()
+
+    def _is_hopeless(self, accepted: socket.socket) -> bool:
+        """Whether the client has given up, or will before its request is answered.
+
+        Handshakes with such clients would keep the others waiting until they give up too, and none would be served.
+        """
+        is_behind = self._backlog_since_s is not None and self._loop.time() - self._backlog_since_s > HELLO_AGE_S_MAX
+        return _has_event(accepted, HUNG_UP) or (is_behind and _silent_s(accepted) > HELLO_AGE_S_MAX)
 
     def _note_backlog(self) -> None:
         """Any request may be behind the connections that wait, a renewal too."""
@@ -467,11 +498,6 @@ class Listener:
             transport.abort()
 
     async def _open_tls(self, accepted: socket.socket, address: str, contexts: Contexts) -> None:
-        if _has_event(accepted, HUNG_UP):
-            # Handshakes with clients that have given up would keep the others waiting until they give up too.
-            accepted.close()
-            self._limiter.count("handshake")
-            return
         is_reserved = self._limiter.acquire(address)
         if is_reserved is None:
             self._limiter.count("full")

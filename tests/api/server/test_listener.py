@@ -2,12 +2,14 @@
 
 import asyncio
 import socket
+import sys
 from contextlib import ExitStack
 
 import pytest
 import uvloop
 from aiohttp import web
 
+from ringraft.api.server import connection
 from ringraft.api.server.connection import HANDSHAKES_MAX, Listener
 from ringraft.tls.contexts import Contexts, Files
 from tests.api.server.listening import listening_node
@@ -53,5 +55,26 @@ async def test_a_burst_of_tls_handshakes_is_spread_over_iterations_of_the_loop(t
         while (before := len(limiter)) < clients:
             await asyncio.sleep(0)
             assert len(limiter) - before <= HANDSHAKES_MAX
+    await until(lambda: len(limiter) == 0)
+    listener.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how long a connection has waited")
+@pytest.mark.parametrize("clients", [1, 20])
+async def test_connections_that_have_waited_long_get_no_handshake_if_many_wait(tmp_path, monkeypatch, clients):
+    monkeypatch.setattr(connection, "HELLO_AGE_S_MAX", 0.0)
+    vault = CertificateDirectory(tmp_path)
+    vault.issue("n1")
+    contexts = Contexts(Files(*vault.paths("n1"), vault.ca_file, "n1", True, ()))
+    limiter, closed = listening_node().limiter, []
+    limiter.count = closed.append
+    bound = socket.create_server(("127.0.0.1", 0))
+    with ExitStack() as stack:
+        for _ in range(clients):
+            stack.enter_context(socket.create_connection(bound.getsockname())).sendall(b"\x16")
+        await asyncio.sleep(0.05)
+        listener = Listener(web.Server(None), bound, limiter, contexts, backlog=100)
+        await until(lambda: len(limiter) + len(closed) == clients)
+        assert len(limiter) == min(clients, HANDSHAKES_MAX)
     await until(lambda: len(limiter) == 0)
     listener.close()
