@@ -18,12 +18,14 @@ import resource
 import socket
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from types import SimpleNamespace
+from typing import Any, ClassVar, Final, cast
 from unittest import mock
 
 import aiohttp
@@ -49,7 +51,6 @@ STARTING_AT_ONCE: Final = 16
 CONNECTING_AT_ONCE: Final = 32
 """A thousand TLS handshakes in one process would all time out together."""
 NEVER: Final = 1_000_000_000
-THREADS: Final = 2
 PRINT_S: Final = 5.0
 LEADER_CHECK_S: Final = 10.0
 LOCAL_CHECK_S: Final = 60.0
@@ -72,7 +73,7 @@ class LightAttempt(Attempt):
         services, executor = self._services, self._offered
         assert executor is not None and executor.resolve is not None and self._bundle is not None
         CAUSE.set(self.loop_id)
-        self._log = mock.Mock()
+        self._log = cast(Any, SimpleNamespace(note=lambda text: None))
         try:
             if await self._start() is not None:
                 return
@@ -132,6 +133,18 @@ class LightNode(Node):
         self.loops.continuous("worker", self.worker.wait, vital=True)
 
 
+class NoThreads(ThreadPoolExecutor):
+    """Makes each call at once. Beside this busy event loop, a thread would wait for the GIL after every system call."""
+
+    def submit(self, call: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        try:
+            future.set_result(call(*arguments, **options))
+        except Exception as error:  # noqa: BLE001  # the caller gets it
+            future.set_exception(error)
+        return future
+
+
 def _app_without_routes(node: Node) -> web.Application:
     app = web.Application()
     app[SERVICE] = Service(node)
@@ -140,7 +153,7 @@ def _app_without_routes(node: Node) -> web.Application:
 
 def _lighten(stack: ExitStack) -> None:
     """Share what each machine would have for itself, and leave out work that causes no request."""
-    threads, connecting = ThreadPoolExecutor(THREADS), asyncio.Semaphore(CONNECTING_AT_ONCE)
+    threads, connecting = NoThreads(), asyncio.Semaphore(CONNECTING_AT_ONCE)
     connect = aiohttp.TCPConnector._create_connection
 
     async def connect_in_turn(*arguments: Any) -> Any:
@@ -169,6 +182,7 @@ def _lighten(stack: ExitStack) -> None:
 
 
 async def _run(options: argparse.Namespace) -> None:
+    asyncio.get_running_loop().set_default_executor(NoThreads())
     starting = asyncio.Semaphore(STARTING_AT_ONCE)
 
     given = {
