@@ -216,6 +216,10 @@ class SimMembership:
             member = next(iter(self.members().values()))
             yield MemberChange(member, None)
 
+    @property
+    def pace_s(self) -> float:
+        return 0.0
+
     def is_past_startup_grace(self) -> bool:
         return False
 

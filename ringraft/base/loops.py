@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.base.clock import Clock
+from ringraft.base.timeslice import yield_to_others
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +62,7 @@ class Loops:
     def __init__(self, clock: Clock, on_vital_fault: Callable[[str], None]) -> None:
         self._clock = clock
         self._on_vital_fault = on_vital_fault
+        self._turn = asyncio.Lock()
         self._stats: dict[str, LoopStats] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
@@ -143,11 +145,17 @@ class Loops:
                     return
                 if fault is None:
                     await asyncio.sleep(stats.every_s or 0.0)
+                    await self._take_turn()
                 else:
                     await self._back_off(stats)
         except asyncio.CancelledError:
             stats.state = "stopped"
             raise
+
+    async def _take_turn(self) -> None:
+        """Start one body at a time, with other work in between. Those of one period would add up to a long stall."""
+        async with self._turn:
+            await yield_to_others()
 
     async def _run_once(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> Exception | None:
         """Run the body once. Return its exception, if any."""

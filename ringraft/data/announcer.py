@@ -30,6 +30,8 @@ FILES_ANNOUNCED_MAX: Final = 2000
 """The most files that the leader accepts in one announcement."""
 LOOK_S: Final = 0.5
 """How often a node checks whether the leader has changed."""
+WORKER_PACES: Final = 4
+"""In a large cluster a worker announces once in this many heartbeats. The voters announce what it has delivered."""
 FETCHES_AT_ONCE: Final = 2
 FAULTS_ANNOUNCED_MAX: Final = 64
 FAULT_CHARS_MAX: Final = 300
@@ -54,6 +56,7 @@ class Announcer:
         locate: Callable[[str], Peer | None],
         every_s: float,
         leader_id: Callable[[], str | None] = lambda: None,
+        pace_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """``locate`` returns the address of a node, or None if it is unknown."""
         self._node_id = node_id
@@ -63,6 +66,7 @@ class Announcer:
         self._locate = locate
         self._every_s = every_s
         self._leader_id = leader_id
+        self._pace_s = pace_s
         self._inventory = Inventory(files)
         self._is_listed = False
         self._catalog: str | None = None
@@ -94,8 +98,9 @@ class Announcer:
     async def _rest(self, leader_id: str | None) -> None:
         """Wait for the next round. A new leader knows no files, so it is told at once."""
         self._changed.clear()
+        pace_s = 0.0 if self.transfers.is_durable else self._pace_s()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._every_s):
+            async with asyncio.timeout(max(self._every_s, WORKER_PACES * pace_s)):
                 while not self._changed.is_set() and self._leader_id() in (leader_id, None):
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(LOOK_S):

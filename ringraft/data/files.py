@@ -143,7 +143,8 @@ class Files:
 
     async def set_name(self, sha256: str, name: FileName | None) -> None:
         """Record the original name of a stored file. Raises StoreError."""
-        await self._on_disk_checked(self.store.set_name, sha256, name)
+        if name is not None:
+            await self._on_disk_checked(self.store.set_name, sha256, name)
 
     async def has(self, sha256: str) -> bool:
         """Whether the complete file is stored."""
@@ -152,6 +153,10 @@ class Files:
     async def open(self, sha256: str) -> BinaryIO:
         """Open a stored file for reading, without following a symbolic link. Raises NoSuchFile."""
         return await self.on_disk(self.store.open, sha256)
+
+    async def open_with_name(self, sha256: str) -> tuple[FileName | None, BinaryIO]:
+        """``name`` and ``open`` in one call of a thread, which costs more than both."""
+        return await self.on_disk(lambda: (self.store.name(sha256), self.store.open(sha256)))
 
     async def use(self, sha256: str) -> bool:
         """Whether the complete file is stored. If so, it is marked as used, which delays its expiry."""

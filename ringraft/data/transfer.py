@@ -334,7 +334,7 @@ class Transfers:
         wishes = Wishes(replicates=self._copies > 1)
         if not self.is_durable and (first := await self._upload_to_voters(sha256, 1, errors, ends_s, wishes)):
             copies = 1 if self._copies <= 1 else wishes.copies or await self._have_replicated(first[0], sha256)
-            if copies >= min(self._copies, len(_unique(self._targets(sha256)))):
+            if copies >= self._copies or copies >= len(_unique(self._targets(sha256))):
                 self.files.note_elsewhere(sha256)
                 return copies
         if self.is_durable or copies:
@@ -442,10 +442,10 @@ class Transfers:
         return Piece(piece, int(size), name, peer)
 
     async def _upload_pieces(self, peer: Peer, sha256: str, wishes: Wishes, investment: Investment) -> None:
-        name = await self.files.name(sha256)
+        name, file = await self.files.open_with_name(sha256)
         name = name and replace(name, renames=wishes.renames)
-        size, pace = await self.files.on_disk(self.files.store.size, sha256), self._pace("PUT", peer)
-        with await self.files.on_disk(self.files.store.open, sha256) as file:
+        with file:
+            size, pace = os.fstat(file.fileno()).st_size, self._pace("PUT", peer)
             offset, sent = 0, 0
             # The peer chooses the next offset. The loop is bounded in case it never advances.
             while sent < 2 * size + 4 * PIECE_BYTES_MIN:

@@ -82,6 +82,9 @@ class StateHolder(Protocol):
 class MembershipView(Protocol):
     """The part of the failure detector that the leader's background tasks use."""
 
+    @property
+    def pace_s(self) -> float: ...
+
     def members(self) -> Mapping[str, Member]: ...
 
     def watch(self) -> AsyncIterator[MemberChange]: ...
@@ -263,7 +266,7 @@ class Duties:
         """Keep the node status in the log in line with the failure detector."""
         self._members_changed.set()
         while True:
-            await _wait(self._members_changed, STATUS_ROUND_S)
+            await _wait(self._members_changed, max(STATUS_ROUND_S, self._membership.pace_s))
             self._members_changed.clear()
             await self._catch_up()
             differing = status_changes(

@@ -38,6 +38,8 @@ log = logging.getLogger(__name__)
 
 REVIEW_FRACTION = 0.5
 """Node statuses are recomputed at this fraction of the heartbeat interval."""
+REVIEWS_PER_PACE = 10
+"""The same in a large cluster, where a review takes longer."""
 RELAYED_MAX = 250
 """The reports that one heartbeat passes on. So many of machines with 8 GPUs fit in a request's body."""
 
@@ -48,6 +50,10 @@ class Unreachable(Exception):
 
 class Unauthenticated(Unreachable):
     """The peer does not accept this node's credential."""
+
+
+class Overloaded(Unreachable):
+    """The peer is running, and asks to be tried again later."""
 
 
 class Transport(Protocol):
@@ -317,7 +323,7 @@ class VoterMembership:
 
     async def _detector(self) -> None:
         while True:
-            await asyncio.sleep(self._timers.heartbeat_s * REVIEW_FRACTION)
+            await asyncio.sleep(max(self._timers.heartbeat_s * REVIEW_FRACTION, self.pace_s / REVIEWS_PER_PACE))
             self._set_pace()
             self._notify(self._table.review(self._clock.monotonic_s()))
 

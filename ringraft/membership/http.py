@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from ringraft.membership.heartbeat import Unauthenticated, Unreachable
+from ringraft.membership.heartbeat import Overloaded, Unauthenticated, Unreachable
 from ringraft.reach.address_book import AddressBook
 from ringraft.tls.channel import CLEAR, Channel
 
@@ -52,7 +52,7 @@ class HttpTransport:
             ) as answer:
                 self._book.succeeded(address, time.monotonic() - begun_s)
                 if answer.status != 200:
-                    kind = Unauthenticated if answer.status == 401 else Unreachable
+                    kind = {401: Unauthenticated, 429: Overloaded}.get(answer.status, Unreachable)
                     raise kind(f"{address} answered the heartbeat with HTTP {answer.status}")
                 if (answer.content_length or 0) > ANSWER_BYTES_MAX:
                     raise Unreachable(

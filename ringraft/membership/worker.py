@@ -15,7 +15,7 @@ from typing import Any
 from ringraft.base.clock import Clock
 from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
-from ringraft.membership.heartbeat import Leader, Transport, Unauthenticated, Unreachable
+from ringraft.membership.heartbeat import REVIEWS_PER_PACE, Leader, Overloaded, Transport, Unauthenticated, Unreachable
 from ringraft.membership.pace import Advice
 from ringraft.membership.table import Holder, Timers
 from ringraft.membership.warnings import DedupedWarnings
@@ -37,6 +37,9 @@ JITTER = 0.2
 
 LATE_TIMES = 2
 """A heartbeat without an answer is given up after this many peer timeouts."""
+
+OVERLOADED_TRIES = 2
+"""An overloaded voter is tried again this often. The handshakes of a fleet that moves on would overload the next."""
 
 QUICK_BEATS = 8
 QUICK_SHARE = 0.05
@@ -104,6 +107,8 @@ class WorkerMembership:
         self._turn = 0
         self._beats = 0
         self._target: str | None = None
+        self._overloaded_answers = 0
+        """In a row."""
         self._answer: Answer | None = None
         self._answered_s: float | None = None
         self._refusal: Answer | None = None
@@ -302,10 +307,10 @@ class WorkerMembership:
             target = self._target or self._next_target()
             news = self._news()
             answer = await self._send(target)
-            if answer is None:
-                self._target = self._refusal = None
-            else:
+            if answer is not None:
                 await self._on_response(target, answer)
+            elif not 0 < self._overloaded_answers <= OVERLOADED_TRIES:
+                self._target = self._refusal = None
             share = QUICK_SHARE if self._beats < QUICK_BEATS and not self.admitted.is_set() else 1.0
             next_s = max(next_s + share * self._timers.heartbeat_s, loop.time())
             await asyncio.sleep(next_s - loop.time())
@@ -323,9 +328,10 @@ class WorkerMembership:
 
     async def _rest(self, duration_s: float, news: tuple[object, ...]) -> None:
         """Wait for ``duration_s``, or until there is more to tell than ``news``."""
+        step_s = max(self._timers.heartbeat_s, self.pace_s / REVIEWS_PER_PACE)
         while duration_s > 0 and self._news() == news:
-            await asyncio.sleep(min(duration_s, self._timers.heartbeat_s))
-            duration_s -= self._timers.heartbeat_s
+            await asyncio.sleep(min(duration_s, step_s))
+            duration_s -= step_s
 
     def _next_target(self) -> str:
         """Return the address to try next, round robin over the join addresses and the known voters."""
@@ -350,6 +356,7 @@ class WorkerMembership:
         await asyncio.wait([request], timeout=max(self._wait_s, min(self.pace_s, self._timers.dead_s)))
         try:
             found = request.result() if request.done() else Unreachable(f"{address} gave no answer in time")
+            self._overloaded_answers = self._overloaded_answers + 1 if isinstance(found, Overloaded) else 0
             if isinstance(found, Unreachable):
                 raise found
             return parse_answer(found)

@@ -15,7 +15,7 @@ from ringraft.data.announcer import Announcer
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.objects.transfers import StoreTransfers
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import Member, MemberState
 from ringraft.node.network import Network
 from ringraft.node.relay import listening_at
 
@@ -55,6 +55,7 @@ def build_announcer(
         locate=lambda name: next(iter(_peers(network, [name])), None),
         every_s=network.settings.data.sync_s,
         leader_id=lambda: network.leader().node_id,
+        pace_s=lambda: network.membership.pace_s,
     )
 
 
@@ -64,25 +65,39 @@ def _peers(network: Network, names: Iterable[str]) -> list[Peer]:
     return [Peer(route.base, route.node_id) for route in found if route is not None]
 
 
-def _sources(network: Network) -> Sequence[Peer]:
-    """Return the voters, the leader first, and then the addresses that this node was given."""
+def _by_rendezvous(voters: Mapping[str, Member], key: str) -> list[str]:
+    """The live voters, in an order that spreads different keys over them and is always the same for one key."""
+    alive = [name for name, one in voters.items() if one.state is MemberState.ALIVE]
+    return sorted(alive, key=lambda name: hashlib.sha256(f"{key}{name}".encode()).digest())
+
+
+def _own_follower(network: Network, voters: Mapping[str, Member]) -> str | None:
+    """The voter with which a worker of a large cluster exchanges files. The leader has all its other requests."""
+    if network.consensus is not None or not network.membership.pace_s or network.given_addresses():
+        return None  # With given addresses, it may be unable to reach a follower.
     leader_id = network.leader().node_id
+    return next((name for name in _by_rendezvous(voters, network.node_id) if name != leader_id), None)
+
+
+def _sources(network: Network) -> Sequence[Peer]:
+    """Return the voters, the preferred one first, and then the addresses that this node was given."""
     voters = network.membership.voters()
-    names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
+    preferred = filter(None, (_own_follower(network, voters), network.leader().node_id))
+    names = dict.fromkeys([*preferred, *network.voter_addresses(), *voters])
     return [*_peers(network, names), *(Peer(network.channel.url(address)) for address in network.given_addresses())]
 
 
 def _targets(network: Network, sha256: str) -> Sequence[Peer]:
     """Return the nodes to upload a file to, in order."""
-    names = [name for name, one in network.membership.voters().items() if one.state is MemberState.ALIVE]
-    # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
-    names.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
+    members = network.membership.voters()
+    follower = _own_follower(network, members)
+    names = sorted(_by_rendezvous(members, sha256), key=lambda name: name != follower)
     voters, auth = _peers(network, names), network.settings.auth
     if auth.secret is not None or auth.token is None:
         return voters or ([] if network.consensus is not None else _sources(network))
     # A token is sent only to trusted addresses, so the others would refuse an upload.
     trusted, given, learned = network.trusted_addresses(), network.given_addresses(), network.learned_addresses()
-    if learned and set(learned).isdisjoint(given):
+    if given and learned and set(learned).isdisjoint(given):
         # This worker was given other addresses than the voters' own, which it may be unable to reach.
         voters = [*_at(given, _sources(network)), *voters]
     return _at(trusted, voters) or _at(trusted, _sources(network))

@@ -128,9 +128,10 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     if node.detection.swim is not None:
         gauges["local_health_score"] = float(node.detection.swim.status()["counters"].get("local_health", 0))
     none = {state.value: 0 for state in MemberState}
-    members, workers = none | _members_by_state(node), none | _members_by_state(node, role="worker")
+    known = node.network.membership.members()
+    members, workers = none | _members_by_state(known), none | _members_by_state(known, role="worker")
     if node.voter is None:
-        return Snapshot(None, None, members, workers, gpus=_gpus(node), synced_bytes=synced, gauges=gauges)
+        return Snapshot(None, None, members, workers, gpus=_gpus(known), synced_bytes=synced, gauges=gauges)
     replica = node.voter.replica
     gauges["archive_backlog_items"] = float(len(node.voter.backlog))
     gauges["archive_used_bytes"] = float(node.voter.archive.used_bytes)
@@ -140,7 +141,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
-    waiting = pending_by_reason(replica.machine.tables, health_faults(node.network.membership.members()))
+    waiting = pending_by_reason(replica.machine.tables, health_faults(known))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
     out = {row["node_id"] for row in out_of_service(replica.machine.tables) if not row["is_on_trial"]}
     gauges["workers_out_of_service"] = float(len(out))
@@ -159,7 +160,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
     problems = Counter((one.kind, one.severity.value) for one in node.problems.current())
     return Snapshot(
-        status, work, members, workers, replica.failures, _gpus(node), waiting, wanted, synced, gauges, problems
+        status, work, members, workers, replica.failures, _gpus(known), waiting, wanted, synced, gauges, problems
     )
 
 
@@ -197,15 +198,14 @@ def _sizes(files: FileReplicator, tables: Tables) -> dict[str, float]:
     return {name: float(size) for name, size in sizes.items()}
 
 
-def _members_by_state(node: NodeParts, role: str | None = None) -> dict[str, int]:
-    members = node.network.membership.members().values()
-    return dict(Counter(member.state.value for member in members if role is None or role in member.roles))
+def _members_by_state(members: Mapping[str, Member], role: str | None = None) -> dict[str, int]:
+    return dict(Counter(member.state.value for member in members.values() if role is None or role in member.roles))
 
 
-def _gpus(node: NodeParts) -> dict[tuple[str, str], int]:
+def _gpus(members: Mapping[str, Member]) -> dict[tuple[str, str], int]:
     """Count the GPUs by (model, state of their node)."""
     found: Counter[tuple[str, str]] = Counter()
-    for member in node.network.membership.members().values():
+    for member in members.values():
         names = [str(gpu.get("name")) if isinstance(gpu, Mapping) else str(gpu) for gpu in member.gpus]
         found.update((name, member.state.value) for name in names)
     return found

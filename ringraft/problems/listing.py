@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.base.clock import Clock
+from ringraft.base.timeslice import yield_to_others
 from ringraft.problems.problem import WARNING, Problem, Severity
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.tables import Tables
@@ -16,6 +17,7 @@ log = logging.getLogger(__name__)
 
 LOOK_S: Final = 5.0
 """The leader collects the list this often if nobody reads it, which dates the problems."""
+LOOKS_PER_PACE: Final = 2
 REUSE_FACTOR: Final = 50
 """A list is reused for this many times as long as it took to collect, so that many readers cost little."""
 REUSE_MAX_S: Final = 1.0
@@ -28,8 +30,15 @@ Source = Callable[[Tables], Iterable[Problem]]
 class ProblemList:
     """Every voter has one. It is empty unless the voter leads."""
 
-    def __init__(self, clock: Clock, leads: Callable[[], bool], tables: Callable[[], Tables]) -> None:
-        self._clock, self._leads, self._tables = clock, leads, tables
+    def __init__(
+        self,
+        clock: Clock,
+        leads: Callable[[], bool],
+        tables: Callable[[], Tables],
+        pace_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """``pace_s`` returns the interval of the workers' reports, which grows with the cluster."""
+        self._clock, self._leads, self._tables, self._pace_s = clock, leads, tables, pace_s
         self._sources: dict[str, Source] = {}
         self._polled: list[Sequence[Problem]] = []
         self._failing: set[str] = set()
@@ -55,21 +64,33 @@ class ProblemList:
         return refresh
 
     async def look(self) -> None:
-        self.current()
+        """Collect the list. Other tasks run between the sources of a costly one."""
+        if not self._is_costly() or not self._leads():
+            self.current()
+        elif self._clock.monotonic_s() >= self._reused_until_s:
+            found = []
+            for name in self._sources:
+                await yield_to_others()
+                found += self._read(name)
+            self._last = self._listed(found)
+            self._reused_until_s = self._clock.monotonic_s() + self._pace_s() / LOOKS_PER_PACE
+
+    def _is_costly(self) -> bool:
+        """Whether readers get the list of the last ``look``. With 1,000 workers, a new one stalls Raft for 0.15 s."""
+        return self._pace_s() / LOOKS_PER_PACE > LOOK_S
 
     def current(self, subject: str | None = None) -> Sequence[Problem]:
         """All problems or those of one subject, the worst first."""
         started_s = self._clock.monotonic_s()
         if not self._leads():
             self._last, self._first_seen_ms, self._reused_until_s = (), {}, 0.0
-        elif started_s >= self._reused_until_s:
-            self._last = self._collect()
+        elif started_s >= self._reused_until_s and not self._is_costly():
+            self._last = self._listed([one for name in self._sources for one in self._read(name)])
             ended_s = self._clock.monotonic_s()
             self._reused_until_s = ended_s + min(REUSE_FACTOR * (ended_s - started_s), REUSE_MAX_S)
         return self._last if subject is None else [one for one in self._last if one.subject == subject]
 
-    def _collect(self) -> list[Problem]:
-        found = [one for name in self._sources for one in self._read(name)]
+    def _listed(self, found: list[Problem]) -> list[Problem]:
         found += (one for answer in self._polled for one in answer)
         before, now_ms = self._first_seen_ms, self._clock.wall_ms()
         self._first_seen_ms = {(key := (one.kind, one.subject)): before.get(key, now_ms) for one in found}

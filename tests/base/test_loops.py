@@ -113,3 +113,17 @@ async def test_a_failure_of_a_vital_loop_stops_the_node():
     await until(lambda: vital)
     assert "duties" in vital[0]
     await loops.stop()
+
+
+async def test_other_work_runs_between_loops_that_are_due_together():
+    loops, order = Loops(SystemClock(), lambda reason: None), []
+
+    async def body():
+        order.append("body")
+        asyncio.get_running_loop().call_soon(order.append, "other")
+
+    for name in "abc":
+        loops.every(name, 0.0, body)
+    await until(lambda: len(order) >= 18)
+    await loops.stop()
+    assert order[6:18] == ["body", "other"] * 6

@@ -20,6 +20,8 @@ from tests.waiting import leave_time_async, settle, until
 
 
 class FakeMembership:
+    pace_s = 0.0
+
     def __init__(self):
         self.seen = {}
         self.changed = asyncio.Event()

@@ -7,10 +7,10 @@ import pytest
 
 from ringraft.base.clock import ManualClock, SystemClock
 from ringraft.membership.base import MemberState, Report
-from ringraft.membership.heartbeat import Leader, Registered, Unreachable, VoterMembership
+from ringraft.membership.heartbeat import Leader, Overloaded, Registered, Unreachable, VoterMembership
 from ringraft.membership.table import Timers
 from ringraft.membership.wire import BadHeartbeat, heartbeat_body
-from ringraft.membership.worker import WorkerMembership
+from ringraft.membership.worker import OVERLOADED_TRIES, WorkerMembership
 from tests.waiting import leave_time_async, until
 
 TIMERS = Timers.derive(heartbeat_s=0.01, peer_timeout_s=0.2, startup_grace_s=0.2)
@@ -23,11 +23,14 @@ class Net:
     def __init__(self):
         self.nodes = {}
         self.cut = set()
+        self.overloaded = set()
         self.leader = Leader("n1", "http://h:1", 4)
         self.sent = []
 
     async def send(self, address, body, *, timeout_s):
         self.sent.append((body["node_id"], address))
+        if address in self.overloaded:
+            raise Overloaded(address)
         if address in self.cut or address not in self.nodes:
             raise Unreachable(address)
         return self.nodes[address].heartbeat(body)
@@ -358,3 +361,15 @@ async def test_a_restarted_voter_is_told_of_all_workers_before_their_next_heartb
         await until(lambda: len(n2.members()) == 603)
         again = voter(net, "n2", nodes_up=1000, incarnation=2)
         await until(lambda: len(again.members()) == 603)
+
+
+async def test_a_worker_tries_an_overloaded_leader_again_before_it_moves_on():
+    net = Net()
+    for node_id in VOTERS:
+        voter(net, node_id)
+    async with running(worker(net)):
+        await until(lambda: net.sent.count(("w1", "h:1")) > 2)
+        net.overloaded.add("h:1")
+        net.sent.clear()
+        await until(lambda: len(set(net.sent)) > 1)
+    assert net.sent[: OVERLOADED_TRIES + 1] == [("w1", "h:1")] * (OVERLOADED_TRIES + 1)

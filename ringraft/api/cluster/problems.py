@@ -35,10 +35,13 @@ LISTED_MAX: Final = 200
 SUBJECT_CHARS_MAX: Final = 512
 
 
-def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
+def of_loops(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.full_queue(tables)
     yield from work.failed_loops(tables, service.wall_ms())
     yield from work.stuck_loops(tables, service.node.settings.notify)
+
+
+def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.hung_items(tables, service.node.replica.log_now_ms())
     yield from work.quarantines(tables)
     yield from work.restarting_items(tables)
@@ -96,6 +99,7 @@ def include_sources(service: Service) -> None:
         strength=of_strength,
         lineages=of_lineages,
         outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
+        loops=lambda tables: of_loops(service, tables),
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,
     )

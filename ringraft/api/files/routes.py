@@ -80,8 +80,8 @@ async def read(call: Call) -> Reply | web.StreamResponse:
     skip = call.query["skip"].split(",") if "skip" in call.query else []
     try:
         if call.service.node_id not in skip:
-            headers = _headers(sha256, await files.name(sha256))
-            return OpenFile(await files.open(sha256), call.node.transfers.traffic, headers=headers)
+            name, file = await files.open_with_name(sha256)
+            return OpenFile(file, call.node.transfers.traffic, headers=_headers(sha256, name))
     except NoSuchFile:
         pass
     sources: list[Read] = []

@@ -69,7 +69,9 @@ class Service:
         self.host_rule = HostRule(
             host_names([*own, socket.gethostname(), *settings.cluster.voters.values(), *settings.cluster.join])
         )
-        self.problems = ProblemList(node.clock, self.leads, lambda: node.replica.machine.tables)
+        self.problems = ProblemList(
+            node.clock, self.leads, lambda: node.replica.machine.tables, lambda: node.membership.pace_s
+        )
         """What is wrong in the cluster. Empty unless this node leads."""
         self.event_readers = 0
         self.snapshots: dict[tuple[str, str], asyncio.Future[SnapshotInfo]] = {}

@@ -127,8 +127,8 @@ class StoreTransfers(Transfers):
 
     async def upload(self, sha256: str, *, renames: bool = False, age_s: float = 0.0) -> str:
         """Upload a file of this node, and return the store's URL. Raises NoStore, StoreUnavailable, StoreError."""
-        name = await self.files.name(sha256)
-        with await self.files.open(sha256) as file:
+        name, file = await self.files.open_with_name(sha256)
+        with file:
             sending = self._unfinished.pop(sha256, None)
             if sending is None:
                 sending = await self.files.on_disk(presigned.Sending.of, file, self._node_id)
