@@ -12,8 +12,10 @@ from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
+from ringraft.state.queue.records import is_for_leader
 from ringraft.state.training import datasets, pages
 from ringraft.state.training.decide import dataset as changes
+from ringraft.state.training.loops import revision_of
 from tests.breadth import by_tier
 from tests.state.support import Queue, code, create, new_item, restored, row
 
@@ -114,9 +116,10 @@ def test_a_new_campaign_trains_on_the_games_that_are_there_and_an_experiment_onl
     [item] = queue.claim()
     assert files_of(queue, item) == [2, 4] and "model" not in item["config"]
     queue.done(ops.Complete(item["work_id"], item["lease"]["token"], msgpack.packb({"model": name_of(9)})))
-    [plan] = queue.claim()
-    queue.done(ops.Complete(plan["work_id"], plan["lease"]["token"], msgpack.packb({"promote": {"model": name_of(9)}})))
     tables = queue.machine.tables
+    [plan] = [one.spec.work_id for one in tables.items.values() if is_for_leader(one.spec)]
+    promotion = msgpack.packb({"promote": {"model": name_of(9)}})
+    queue.done(ops.TakeStep(plan, revision_of(tables, f"{HEX}:a", None), promotion))
     assert (tables.configs[f"{HEX}:a"].model.hex(), tables.configs[HEX].model.hex()) == (name_of(9), "01" * 32)
     assert list(tables.lineages) == [f"{HEX}:a"]
 
