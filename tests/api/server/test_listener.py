@@ -14,7 +14,7 @@ from ringraft.api.server.connection import HANDSHAKES_MAX, Listener
 from ringraft.tls.contexts import Contexts, Files
 from tests.api.server.listening import listening_node
 from tests.tls.kit import CertificateDirectory
-from tests.waiting import until
+from tests.waiting import leave_time_async, until
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -72,7 +72,7 @@ async def test_connections_that_have_waited_long_get_no_handshake_if_many_wait(t
     with ExitStack() as stack:
         for _ in range(clients):
             stack.enter_context(socket.create_connection(bound.getsockname())).sendall(b"\x16")
-        await asyncio.sleep(0.05)
+        await leave_time_async(0.05, for_="the connections to age")
         listener = Listener(web.Server(None), bound, limiter, contexts, backlog=100)
         await until(lambda: len(limiter) + len(closed) == clients)
         assert len(limiter) == min(clients, HANDSHAKES_MAX)
