@@ -79,6 +79,8 @@ VALUE: Doc = {
 }
 SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang": "Gang", "capabilities": "Capabilities"}
 """Body fields whose schema occurs in many places, and the component name of each."""
+SHARED_BODIES = {"/pools": "PoolRequest"}
+"""The same for whole bodies, by the path of one route that takes them."""
 COMMON_PARAMETERS = ("timeout_s", "redirect")
 """Query parameters that every cluster route accepts."""
 CONSISTENCIES = {f"consistency.{default}": consistency_field(default) for default in Consistency}
@@ -158,7 +160,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
             sockets.append({"path": route.path, "summary": route.summary, "roles": [str(role) for role in route.roles]})
         else:
             paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared, schemas)
-    forms: dict[str, str] = {}
+    forms = _shared_bodies(paths)
     for operations in paths.values():
         forms = _shared_schemas(operations) | forms
         yield
@@ -209,6 +211,15 @@ def _plain(schema: Doc) -> tuple[str, bool]:
     bare = {name: value for name, value in schema.items() if name != "description"}
     is_nullable = bare.get("type") == ["object", "null"]
     return json.dumps(bare | {"type": "object"} if is_nullable else bare, sort_keys=True), is_nullable
+
+
+def _shared_bodies(paths: Doc) -> dict[str, str]:
+    """The JSON text of the schemas of ``SHARED_BODIES``, by component name."""
+    return {
+        name: _plain(paths[path]["post"]["requestBody"]["content"][JSON_TYPE]["schema"])[0]
+        for path, name in SHARED_BODIES.items()
+        if path in paths
+    }
 
 
 def _shared_schemas(part: Any) -> dict[str, str]:
@@ -356,7 +367,7 @@ def _schema(body: Any, schemas: Doc) -> Doc:
         return {"type": "string", "format": "binary"}
     (schema,), named = msgspec.json.schema_components([body], ref_template=SCHEMAS + "{name}")
     for name, own in named.items():
-        if schemas.setdefault(name, own) != own or name in SHARED_MEMBERS.values():
+        if schemas.setdefault(name, own) != own or name in (SHARED_MEMBERS | SHARED_BODIES).values():
             raise TypeError(f"two types of requests or responses are named {name}; rename one")
     return schema
 
