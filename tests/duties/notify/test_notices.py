@@ -201,7 +201,7 @@ def test_a_condition_that_flaps_is_told_again_only_after_it_was_gone_for_a_while
 
 def machine(name, cost=None, idle_s=(), state=MemberState.ALIVE):
     gpus = [GpuUse(0, "GPU", {"percent": 0 if each else 90, "idle_s": each, "unused_s": 0}, []) for each in idle_s]
-    return Machine(SimpleNamespace(node_id=name, state=state), cost, 0, gpus)
+    return Machine(SimpleNamespace(node_id=name, state=state, resources={}), cost, 0, gpus)
 
 
 def test_paid_idle_gpus_are_told_again_when_their_number_doubles():
