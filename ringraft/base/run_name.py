@@ -6,7 +6,10 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-FORM: Final = "GAME[:NAME][@N]"
+RUN_FORM: Final = "GAME[:NAME]"
+FORM: Final = f"{RUN_FORM}[@N]"
+UNNAMED: Final = "-"
+"""Stands for the name of a run that has none. No run can have this name."""
 _PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
 
 
@@ -15,7 +18,7 @@ class RunName:
     """Only the cluster knows whether it exists."""
 
     game: str
-    """A game or a variant. Before ``@N``, the name of an experiment may stand here too."""
+    """A game or a variant. Before ``@N``, a run's name may stand here too."""
     name: str | None = None
     generation: int | None = None
 
@@ -25,7 +28,7 @@ class RunName:
         parts = _PARTS.fullmatch(text)
         if parts is None or not parts["game"].strip("."):
             raise ValueError(f"{text!r} is not of the form {FORM}; write it as hex8, hex8:baseline or hex8:baseline@40")
-        name = None if parts["name"] == "-" else parts["name"]
+        name = None if parts["name"] == UNNAMED else parts["name"]
         generation = None if parts["generation"] is None else int(parts["generation"])
         return cls(parts["game"], name, generation)
 

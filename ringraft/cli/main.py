@@ -32,8 +32,8 @@ SECTIONS = {
     },
     "Training": {
         "game": ("training.game:game", "Create, check and register your own games."),
-        "loop": ("training.loops:loop", "Run self-play, training and evaluation in a loop."),
-        "model": ("training.models:model", "Show or change the best model of each game variant."),
+        "loop": ("training.loops:loop", "Train a run: self-play, training and a gate, in a loop."),
+        "model": ("training.models:model", "Show, download and roll back the models of a run."),
         "dataset": ("training.dataset:dataset", "Show, exclude, export and import training games."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
         "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),

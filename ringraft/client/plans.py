@@ -115,7 +115,7 @@ class CmaesRuns(Plans["training.SearchRow", "training.Search"]):
 
 
 class Loops(Plans["training.LoopRow", "training.Loop"]):
-    """Self-play, training and evaluation in a loop. A loop's name or game can stand for its id."""
+    """Self-play, training and matches in a loop. Its run, ``GAME[:NAME]``, can stand for a loop's id."""
 
     kind = "loop"
 

@@ -42,8 +42,6 @@ CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `r
 """A file, by the SHA-256 of its content."""
 ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$")
 """An agent of any game: a model, or one of the game's named agents."""
-UNNAMED: Final = "-"
-"""Stands for a variant's own games and models. No experiment can have this name."""
 BEST: Final = "best"
 TRAINING_NAME: Final = "(?:-|[A-Za-z0-9][A-Za-z0-9._-]*(?::[A-Za-z0-9][A-Za-z0-9._-]*)?)"
 GENERATION_NAME: Final = f"{TRAINING_NAME}@[0-9]{{1,9}}"

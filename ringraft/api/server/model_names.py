@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.server import game_catalog
-from ringraft.base.run_name import RunName
+from ringraft.base.run_name import UNNAMED, RunName
 from ringraft.base.schema import Fault, shown
-from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS, UNNAMED
+from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR, joined

@@ -185,11 +185,11 @@ def _parse_cursor(cursor: str | None) -> tuple[str, int]:
 async def history(call: Call) -> Page[RatedResult]:
     """Return a page of the result log, newest first."""
     query, (config, experiment) = call.query, _selected(call)
-    if experiment:
-        raise problem_from_faults([Fault("?config", f"results are listed for all experiments together; give {config}")])
     await call.node.replica.wait_archived()
+    models = (await line_of(call, joined(config, experiment))).generations if config and experiment else None
+    limit = query.get("limit", PAGE_DEFAULT)
     try:
-        found, cursor = await results_of(call).history(config, query.get("cursor"), query.get("limit", PAGE_DEFAULT))
+        found, cursor = await results_of(call).history(config, query.get("cursor"), limit, models)
     except BadCursor:
         raise _bad_cursor() from None
     aside = set_aside(call.node.replica.machine.tables)
@@ -376,9 +376,10 @@ def routes() -> list[Route]:
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
               doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats. "
                   "`node` is the worker that played; null for games played elsewhere. A result that `is_set_aside` "
-                  "does not count.",
+                  "does not count. `GAME:NAME` selects the results of that run's models; its pages may be short or "
+                  "empty although `next_cursor` is set.",
               answers=[Answer(200, "A page, newest first.", Page[RatedResult])],
-              problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
+              problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
         Route("GET", "/elo/workers", workers, (Role.READER,), "List the workers whose results do not count", "training",
               doc="Planners read this. `available` is the number of workers that can play matches now; null until "
                   "every voter runs release 0.4 or later.",

@@ -17,18 +17,19 @@ from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import branches, continuation, plans, rollback_games, safeguards
+from ringraft.api.training.loop_names import LOOP, UNFINISHED, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Integer, Object
+from ringraft.base.schema import Anything, Checker, Fault, Field, Integer, Object
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.loop_fields import WINDOWS, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
-from ringraft.state.model import LOOP_PREFIX, Origin, Purpose
+from ringraft.state.model import Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, DONE, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
@@ -49,7 +50,7 @@ BODY = replace(loop.BODY, fields={**loop.BODY.fields, **continuation.FIELDS})
 KIND = plans.Kind("loop", plans.with_needs(BODY), loop.Loop.of, report_running, STAGES)
 FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed", continuation.KEEP)
 """The fields that cannot be changed while a loop runs."""
-NAMED = {"id": Field(ID, "The loop's id or the start of it, or the name of its experiment or game.", required=True)}
+NAMED = {"id": LOOP}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
@@ -147,7 +148,8 @@ class Loops(plans.Plans):
         name = call.body["id"].lower()
         if name not in call.node.replica.machine.tables.loops or action == "resume":
             await at_leader(call)
-            name = _id_of(call.node.replica.machine.tables, name)
+            usable = (*UNFINISHED, FAILED) if action == "resume" else UNFINISHED
+            name = id_of(call.node.replica.machine.tables, call.body["id"], usable=usable)
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
@@ -157,7 +159,7 @@ class Loops(plans.Plans):
         """Take a loop back to a generation, with the settings and the code that trained it."""
         await at_leader(call)
         tables = call.node.replica.machine.tables
-        name = _id_of(tables, call.body["id"])
+        name = id_of(tables, call.body["id"], is_exact=True)
         op, warnings = safeguards.recovery_of(call, name)
         key = tables.loops[name].key
         protected_from = rollback_games.first_protected(tables, key)
@@ -170,7 +172,7 @@ class Loops(plans.Plans):
         """Change a loop's settings. They are checked together with the others, against the game's newest version."""
         await at_leader(call)
         tables = call.node.replica.machine.tables
-        name = _id_of(tables, call.body["id"])
+        name = id_of(tables, call.body["id"])
         if why := why_no_windows(tables):
             raise Problem("upgrading", f"changing a loop needs release 0.3: {why}")
         record = tables.loops.get(name)
@@ -211,7 +213,7 @@ class Loops(plans.Plans):
     async def status(self, call: Call) -> Plan:
         """Return a loop's progress."""
         tables = call.node.replica.machine.tables
-        record = tables.loops.get(_id_of(tables, call.query["id"]))
+        record = tables.loops.get(id_of(tables, call.query["id"]))
         return await super().status(call) if record is None else self._view(call, record)
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
@@ -249,36 +251,6 @@ def _key_of(config: Mapping[str, Any]) -> str:
     return joined(Game.of(config).description.variant(config), config.get("name", ""))
 
 
-def _id_of(tables: Tables, given: str) -> str:
-    """The loop that an id, its start or a name stands for. Raises Problem if it is ambiguous.
-
-    The name of an experiment, or else of a game, stands for its unfinished loop, or else its newest.
-    """
-    given = given.lower()
-    if given in tables.loops:
-        return given
-    records = sorted(tables.loops.values(), key=lambda one: (one.created_wall_ms, one.loop_id))
-    named = [one for one in records if one.experiment.lower() == given]
-    found = _current(named)
-    if not named and len(digits := given.removeprefix(LOOP_PREFIX)) >= plans.PREFIX_DIGITS_MIN:
-        found = [one for one in records if one.loop_id.startswith(LOOP_PREFIX + digits)]
-    found = found or _current([one for one in records if given in _game_names(one)])
-    if len(found) > 1:
-        ids = ", ".join(f"{one.loop_id} ({one.key})" for one in found[-plans.IDS_SHOWN :])
-        raise Problem("not_found", f"{given} stands for {len(found)} loops; give a whole id: {ids}")
-    return found[0].loop_id if found else given
-
-
-def _current(records: list[LoopRecord]) -> list[LoopRecord]:
-    """The unfinished loops, or else the last one of each variant and experiment."""
-    return [one for one in records if not one.has_ended] or list({one.key: one for one in records}.values())
-
-
-def _game_names(record: LoopRecord) -> tuple[str, str]:
-    """The names of a loop's game and variant."""
-    return str(settings_of(record).get("board_type", record.class_key)).lower(), record.class_key.lower()
-
-
 def routes() -> list[Route]:
     served, name = Loops(), "loop-0123456789ab"
     problems = ("not_found", "already_final", "conflict", "idempotency_mismatch", "queue_full", "upgrading")
@@ -291,7 +263,7 @@ def routes() -> list[Route]:
                      body_example={"id": name, **example})  # fmt: skip
 
     return [
-        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading")),
+        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading"), named=LOOP),
         route("pause", "Pause a loop", "None of its items starts. Those that run go on, and count."),
         route("resume", "Resume a loop",
               "A failed loop repeats the work that failed, with the newest version of its game."),

@@ -68,6 +68,7 @@ LIST_DEFAULT, LIST_MAX = 50, 200
 """The default and maximum number of plans in a page. Each plan costs a few reads of the archive."""
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
+PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 NEEDS = {
     "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings of this run."),
     "stage_requirements": Field(
@@ -319,8 +320,8 @@ def routes() -> list[Route]:
     return [route for kind in KINDS for route in routes_of(Plans(kind), kind)]
 
 
-def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = ()) -> list[Route]:
-    """``problems`` are further reasons to refuse a start."""
+def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: Field = PLAN_ID) -> list[Route]:
+    """``problems`` are further reasons to refuse a start. ``named`` is the ``id`` of a request for the status."""
     status, page = ANSWERS[kind.name]
     starts, reads = SUMMARIES[kind.name]
     limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
@@ -335,5 +336,5 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = ()) -> list[
         Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
               answers=[Answer(200, "The run's latest progress report, updated with the items finished since.", status)],
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-              query={"id": Field(ID, "The id that the start request returned, or the start of it.", required=True)}),
+              query={"id": named}),
     ]  # fmt: skip

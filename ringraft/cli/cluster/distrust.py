@@ -1,4 +1,4 @@
-"""``ringraft node distrust`` and ``node trust``."""
+"""``ringraft node ban`` and ``node unban``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ringraft.client.nodes import Nodes
 @click.option("--why", help="The reason, which is shown with the node.")
 @DRY_RUN
 @cluster_command
-async def distrust(target: Target, node_id: str, since: str | None, why: str | None, dry_run: bool) -> None:
+async def ban(target: Target, node_id: str, since: str | None, why: str | None, dry_run: bool) -> None:
     """Shut a worker out, with its games and results.
 
     It gets no more items, its running ones run again elsewhere, and the follow-ups that it added are cancelled. A
@@ -30,7 +30,7 @@ async def distrust(target: Target, node_id: str, since: str | None, why: str | N
 
     \b
     Examples:
-      ringraft node distrust w7 --since 12h --dry-run
+      ringraft node ban w7 --since 12h --dry-run
     """
     done = await Nodes(target.client).distrust(node_id, since=since, why=why, dry_run=dry_run)
     render(done, *_distrusted(done))
@@ -40,18 +40,20 @@ async def distrust(target: Target, node_id: str, since: str | None, why: str | N
 @NODE_ID
 @DRY_RUN
 @cluster_command
-async def trust(target: Target, node_id: str, dry_run: bool) -> None:
+async def unban(target: Target, node_id: str, dry_run: bool) -> None:
     """Let a worker back in, with its games and results.
+
+    This also gives matches again to a worker that is out of service because its results differ.
 
     \b
     Examples:
-      ringraft node trust w7
+      ringraft node unban w7
     """
     done = await Nodes(target.client).trust(node_id, dry_run=dry_run)
-    state = "would be trusted again" if dry_run else "is trusted again"
+    state = "would be unbanned" if dry_run else "is unbanned"
     verb = "would include" if dry_run else "included"
     rows = (f"{one['dataset']}: {verb} {games_in_files(one['changed'])}" for one in done["datasets"])
-    state = state if done["was_distrusted"] or done["was_outlier"] else "was not distrusted"
+    state = state if done["was_distrusted"] or done["was_outlier"] else "was not banned"
     render(done, f"{done['node_id']} {state}", *rows, *_rated(done, verb))
 
 
@@ -69,7 +71,7 @@ def _ranges(numbers: list[int]) -> str:
 def _distrusted(done: Answer) -> list[str]:
     would = done["dry_run"]
     be, were = ("would be", "would be") if would else ("is", "was" if done["released"] == 1 else "were")
-    found = [f"{done['node_id']} {be} distrusted" + (f" since {done['since']}" if done["since"] else "")]
+    found = [f"{done['node_id']} {be} banned" + (f" since {done['since']}" if done["since"] else "")]
     if done["released"] or done["cancelled"]:
         items = f"{plural(done['released'], 'running item')} {were} taken back"
         found.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")

@@ -1,4 +1,4 @@
-"""``ringraft dataset``: the games, models and trainer's state of a game or an experiment."""
+"""``ringraft dataset``: the games, models and trainer's state of a run."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import use_text
+from ringraft.base.run_name import RunName
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     ago,
     count_bar,
@@ -24,32 +26,26 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confirmation, listed
+from ringraft.cli.support.run_argument import ABOUT_RUNS, run_argument
 from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import exclusions
-from ringraft.cli.training.generations import named, with_name
 from ringraft.client.training import Datasets
 
 COUNT = click.IntRange(0, 1 << 40)
+RUN = run_argument(older=["name"])
+ABOUT = f"""Show, exclude, export and import training games.
 
+{ABOUT_RUNS}
 
-@click.group()
-def dataset() -> None:
-    """Show, exclude, export and import training games.
+A run's dataset has all its games. The window is the newest part, which a training gets."""
 
-    GAME is a game, or a variant such as hex8_2p. Its loops and campaigns share one dataset, and each experiment has its
-    own. The window is the newest part, which a training gets.
-
-    \b
-    Examples:
-      ringraft dataset show hex8
-    """
-
+dataset = click.Group("dataset", help=with_examples(ABOUT, "dataset show hex8"))
 
 ALL = Rows(
     "items",
-    {"VARIANT": "config", "NAME": "name", "GAMES#": "games", "ROWS#": "rows", "FILES#": "files",
+    {"RUN": "dataset", "GAMES#": "games", "ROWS#": "rows", "FILES#": "files",
      "SIZE#": lambda row: size(row["bytes"])},
 )  # fmt: skip
 Commands(Datasets, dataset).read(
@@ -58,21 +54,20 @@ Commands(Datasets, dataset).read(
 
 
 @dataset.command()
-@click.argument("game")
-@with_name
+@RUN
 @cluster_command
 @watchable
-async def show(target: Target, game: str, name: str | None) -> None:
+async def show(target: Target, run: RunName) -> None:
     """Show the games, rows, files and bytes, in all and in the window.
 
     \b
     Examples:
-      ringraft dataset show hex8 --name baseline
+      ringraft dataset show hex8:baseline
     """
-    found = await Datasets(target.client).get(named(game, name))
+    found = await Datasets(target.client).get(run.run)
     others = [] if found["items"] or wants_document() else await Datasets(target.client).all()
-    names = [one["name"] for one in others if one["config"] == found["config"] and one["name"] and one["items"]]
-    hint = f"the games of {found['config']} are in experiments; add --name with one of {', '.join(names[:10])}"
+    names = [one["dataset"] for one in others if one["config"] == found["config"] and one["name"] and one["items"]]
+    hint = f"the games of {found['config']} are in other runs; give one of {', '.join(names[:10])}"
     render(found, _print_dataset, hint if names else "")
 
 
@@ -109,12 +104,11 @@ EXCLUSIONS = Rows(
 
 
 @dataset.command()
-@click.argument("game")
-@with_name
+@RUN
 @options(exclusions.SELECTION)
 @click.option("--why", help="A note, which dataset show prints.")
 @cluster_command
-async def exclude(target: Target, game: str, name: str | None, **fields: Any) -> None:
+async def exclude(target: Target, run: RunName, **fields: Any) -> None:
     """Keep games out of every training from now on.
 
     Older games fill their place, also when a failed training is resumed. Several options select the games that meet
@@ -124,16 +118,15 @@ async def exclude(target: Target, game: str, name: str | None, **fields: Any) ->
     Examples:
       ringraft dataset exclude hex8 --generations 41-45 --dry-run
     """
-    done = await Datasets(target.client).exclude(named(game, name), **exclusions.checked(fields))
+    done = await Datasets(target.client).exclude(run.run, **exclusions.checked(fields))
     render(done, *exclusions.lines(done))
 
 
 @dataset.command()
-@click.argument("game")
-@with_name
+@RUN
 @options(exclusions.SELECTION)
 @cluster_command
-async def include(target: Target, game: str, name: str | None, **fields: Any) -> None:
+async def include(target: Target, run: RunName, **fields: Any) -> None:
     """Undo an exclusion, or a part of its generations.
 
     Games that another exclusion covers stay out, and the command names that one.
@@ -142,17 +135,16 @@ async def include(target: Target, game: str, name: str | None, **fields: Any) ->
     Examples:
       ringraft dataset include hex8 --generations 41-42
     """
-    done = await Datasets(target.client).include(named(game, name), **exclusions.checked(fields))
+    done = await Datasets(target.client).include(run.run, **exclusions.checked(fields))
     render(done, *exclusions.lines(done))
 
 
 @dataset.command()
-@click.argument("game")
+@RUN
 @click.option("--to", required=True, type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
               help="The directory to write into.")  # fmt: skip
-@with_name
 @cluster_command
-async def export(target: Target, game: str, to: Path, name: str | None) -> None:
+async def export(target: Target, run: RunName, to: Path) -> None:
     """Download the games, game records, models and trainer's state.
 
     Run the command again to resume it, or to add what is new. "dataset import" reads the directory.
@@ -164,7 +156,7 @@ async def export(target: Target, game: str, to: Path, name: str | None) -> None:
     from ringraft.cli.training.dataset_export import export_to
 
     with local_files(), count_bar("files") as progress:
-        done = await export_to(target.client, named(game, name), to, progress)
+        done = await export_to(target.client, run.run, to, progress)
     state = ", the trainer's state" if done["state"] else ""
     state += f", {plural(done['records'], 'file')} of game records" if done["records"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired (data.retention_s)" if done["expired"] else ""
@@ -176,17 +168,16 @@ async def export(target: Target, game: str, to: Path, name: str | None) -> None:
 
 
 @dataset.command("import")
-@click.argument("game")
+@RUN
 @click.argument("paths", nargs=-1, metavar="PATH…", type=click.Path(path_type=Path))
 @click.option("--games", type=COUNT, help="The number of games in all these files. An export knows its own.")
 @click.option("--rows", type=COUNT, help="The number of training rows in them, for {total_rows}. Default: 0.")
-@with_name
 @click.option("--model", type=click.Path(path_type=Path), metavar="PATH", help="Make this model the best one.")
 @click.option("--state", type=click.Path(path_type=Path), metavar="DIR", help="The trainer's state.")
 @click.option("--replace", is_flag=True, help="Let an export replace another best model or trainer's state.")
 @click.option("--any-game", is_flag=True, help="Accept an export of another game or variant.")
 @cluster_command
-async def import_(target: Target, game: str, name: str | None, replace: bool, any_game: bool, **given: Any) -> None:
+async def import_(target: Target, run: RunName, replace: bool, any_game: bool, **given: Any) -> None:
     """Add games that were played elsewhere, to continue a run.
 
     A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
@@ -195,14 +186,14 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
     \b
     Examples:
       ringraft dataset import hex8 old/selfplay --games 20000 --model old/best.npz
-      ringraft dataset import hex8 hex8-run --name copy
+      ringraft dataset import hex8:copy hex8-run
     """
     from ringraft.cli.training.dataset_import import read_source, upload
 
     with local_files():
         source = read_source(**given)
     with local_files(), count_bar("items") as progress:
-        done = await upload(target.client, named(game, name), source, progress, may_replace=replace, any_game=any_game)
+        done = await upload(target.client, run.run, source, progress, may_replace=replace, any_game=any_game)
     warn(done["warnings"])
     more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
@@ -210,11 +201,10 @@ async def import_(target: Target, game: str, name: str | None, replace: bool, an
 
 
 @dataset.command()
-@click.argument("game")
-@with_name
+@RUN
 @YES
 @cluster_command
-async def delete(target: Target, game: str, name: str | None, yes: bool) -> None:
+async def delete(target: Target, run: RunName, yes: bool) -> None:
     """Forget the games and the trainer's states.
 
     Their files then expire, and no rollback brings them back. The models and ratings stay.
@@ -222,10 +212,10 @@ async def delete(target: Target, game: str, name: str | None, yes: bool) -> None
 
     \b
     Examples:
-      ringraft dataset delete hex8 --name baseline --yes
+      ringraft dataset delete hex8:baseline --yes
     """
     if not yes:
-        ask_confirmation(f"Forget the games and the trainer's state of {name or game}?")
-    done = await Datasets(target.client).delete(named(game, name))
+        ask_confirmation(f"Forget the games and the trainer's state of {run}?")
+    done = await Datasets(target.client).delete(run.run)
     warn(done.get("warnings", ()))
     render(done, f"{done['dataset']} is deleted")

@@ -249,7 +249,7 @@ async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
         has_exclusions = bool((await Datasets(client).get(key)).get("exclusions"))
         for one in (await Datasets(client).items(key, end=1, excluded=has_exclusions))["items"]:
             if first.games in (0, one["games"]) and (one["rows"], one["time_ms"]) == first[1:3]:
-                raise _usage(f"{key} already has the games of this export; import it under another --name")
+                raise _usage(f"{key} already has the games of this export; import it into another run, as GAME:NAME")
 
 
 async def _refuse_to_replace(client: Client, key: str, new: dict[str, Any]) -> None:
@@ -261,7 +261,7 @@ async def _refuse_to_replace(client: Client, key: str, new: dict[str, Any]) -> N
     if state and state["files"] != new["state"]["files"]:
         lost.append("trainer's state")
     if lost:
-        fix = "import it under a new --name, or pass --replace"
+        fix = "import it into a new run, as GAME:NAME, or pass --replace"
         raise _usage(f"this export would replace the {' and the '.join(lost)} of {key}, so nothing was imported; {fix}")
 
 

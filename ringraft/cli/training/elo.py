@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, print_fields, printed, render
-from ringraft.cli.support.request import Answer, Cell, Commands, Method, Rows
+from ringraft.cli.support.request import Answer, Cell, Commands, Rows
+from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments
 from ringraft.cli.training.agents import BOUNDS, short_agent
@@ -21,8 +22,8 @@ from ringraft.client.ratings import Ratings
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
-CONFIG = click.option("--config", default=None, metavar="GAME", help="The same as the argument GAME.")
-GAME = click.argument("game", required=False, shell_complete=completion.configs)
+REASONS = {"distrusted": "banned", "outlier": "results differ"}
+RUN = run_argument(required=False, older=["config"])
 
 
 @click.group()
@@ -46,41 +47,45 @@ def _note(row: Answer) -> str:
     return ",".join(note for note, applies in notes.items() if applies)
 
 
-def _either(game: str | None, config: str | None) -> str | None:
-    if game is not None and config is not None:
-        raise click.UsageError("GAME and --config cannot be used together")
-    return config if game is None else game
+async def _leaderboard(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
+    return await ratings.leaderboard(None if run is None else run.run, limit=limit)
 
 
-def _of_game(method: Method) -> Method:
-    return lambda ratings, game, config, limit: method(ratings, config=_either(game, config), limit=limit)
+async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
+    """The pages of a named run may be short."""
+    config = None if run is None else run.run
+    page = await ratings.history(config, limit=limit)
+    results = page["items"]
+    while page["next_cursor"] and len(results) < limit:
+        page = await ratings.history(config, limit=limit - len(results), cursor=page["next_cursor"])
+        results += page["items"]
+    return {**page, "items": results}
 
 
 commands = Commands(Ratings, elo)
 commands.read(
-    "leaderboard", _of_game(Ratings.leaderboard), "Rank the agents of each game variant, or of GAME, by Elo.\n\n"
+    "leaderboard", _leaderboard, "Rank the agents of each game variant, or of GAME, by Elo.\n\n"
     "The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional "
     "rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The counts "
-    "include gate games. GAME:EXPERIMENT leaves out the models of other experiments.",
-    Rows("items", {"CONFIG": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
+    "include gate games. GAME:NAME leaves out the models of the game's other runs.",
+    Rows("items", {"VARIANT": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
                    "!ELO#": lambda row: f"{row['elo']:.0f}",
                    "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
                    "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
-                   "EXPERIMENT": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
+                   "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
          "no rated games yet"),
-    example="elo leaderboard hex8", options=[GAME, CONFIG, LIMIT],
+    example="elo leaderboard hex8", options=[RUN, LIMIT],
 )  # fmt: skip
 
 
 @elo.command()
-@GAME
-@CONFIG
+@RUN
 @cluster_command
 @watchable
-async def progress(target: Target, game: str | None, config: str | None) -> None:
-    """Say whether a game's models are getting stronger.
+async def progress(target: Target, run: RunName | None) -> None:
+    """Say whether a run's models are getting stronger.
 
-    GAME may be GAME:EXPERIMENT. The default is the most recently active one.
+    The default is the most recently active run.
 
     The gain and its 95 % interval rest on rating games alone. The dashboard shows the same answer.
 
@@ -88,20 +93,19 @@ async def progress(target: Target, game: str | None, config: str | None) -> None
     Examples:
       ringraft elo progress hex8
     """
-    config = _either(game, config)
     known = await trained_configs(target.client)
-    found = await Ratings(target.client).progress(config or known[0])
+    found = await Ratings(target.client).progress(known[0] if run is None else run.run)
     experiments = [key for key in known if key.startswith(f"{found['config']}:")]
     if found["config"] not in known:
         others = ", ".join((experiments or known)[:5])
-        raise CommandFailed(ExitCode.ERROR, f"--config {config!r} has no models; try {others}")
+        raise CommandFailed(ExitCode.ERROR, f"{run} has no models; try {others}")
     if experiments and not found["models"]:
-        echo_err(f"{found['config']} has no models of its own; try --config with {', '.join(experiments[:5])}")
+        echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
     bounds: Answer = verdict["gain"]
     gain = bounds and "{:+d} Elo ({:+d} to {:+d})".format(*(round(bounds[name]) for name in BOUNDS))
-    fields = [("config", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
+    fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
     render({"config": found["config"], "best": found["best"], **verdict}, lambda _: print_fields(fields, whole=True))
 
 
@@ -112,21 +116,24 @@ def _score(row: Answer) -> str:
 
 
 commands.read(
-    "history", _of_game(Ratings.history), "List the results of all games, or of GAME, newest first.\n\n"
+    "history", _history, "List the results of matches, newest first.\n\n"
     "A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion. They are not "
-    "rated, and give only a provisional rating to a model that has no other games.",
-    Rows("items", {"CONFIG": "config", "ENDED": lambda row: ago(row["at"]),
+    "rated, and give only a provisional rating to a model that has no other games. GAME:NAME lists only the "
+    "results of that run's models.",
+    Rows("items", {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
                    "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
                    "?RATED": lambda row: row["is_rated"] and not (row.get("is_gate") or row.get("is_set_aside")),
                    "WORK ID": "work_id",
                    "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node")},
          "no results yet"),
-    example="elo history hex8 --limit 20", options=[GAME, CONFIG, LIMIT],
+    example="elo history hex8 --limit 20", options=[RUN, LIMIT],
 )  # fmt: skip
 commands.read(
     "workers", Ratings.workers, "List the workers whose match results do not count.\n\n"
-    "They are distrusted, or their results differ from the other workers'. 'ringraft node trust' brings them back.",
-    Rows("set_aside", {"NODE": "node_id", "!REASON": "reason", "CAUSE": "cause",
+    "They are banned, or out of service for matches because their results differ from the other workers'. "
+    "'ringraft node unban' brings them back.",
+    Rows("set_aside", {"NODE": "node_id", "!REASON": lambda row: REASONS.get(row["reason"], row["reason"]),
+                       "CAUSE": "cause",
                        "SINCE": lambda row: ago(row["since"]) or "always"},
          "all workers' results count"),
     example="elo workers",
@@ -134,7 +141,7 @@ commands.read(
 
 
 @elo.command()
-@click.argument("board_type")
+@click.argument("board_type", metavar="GAME")
 @click.argument("agents", nargs=-1, required=True, metavar="AGENT AGENT [AGENT…]")
 @click.option("--wins", type=click.IntRange(0), default=None, help="Wins of the first of two agents.")
 @click.option("--draws", type=click.IntRange(0), default=None, help="Draws between two agents.")

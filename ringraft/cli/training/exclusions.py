@@ -53,7 +53,7 @@ def flags(rule: Answer) -> str:
 
 
 def reason(rule: Answer) -> str:
-    return ": ".join(filter(None, ("distrusted" if rule["is_distrust"] else rule["file_name"], rule["why"])))
+    return ": ".join(filter(None, ("banned" if rule["is_distrust"] else rule["file_name"], rule["why"])))
 
 
 def lines(done: Answer) -> list[str]:
@@ -83,5 +83,5 @@ def uncounted(answer: Answer) -> list[str]:
 
 def _undoing(dataset: str, rule: Answer) -> str:
     if rule["is_distrust"]:
-        return f"ringraft node trust {rule['node']}"
-    return f"ringraft dataset include {dataset.replace(':', ' --name ')} {flags(rule)}"
+        return f"ringraft node unban {rule['node']}"
+    return f"ringraft dataset include {dataset} {flags(rule)}"

@@ -1,25 +1,28 @@
-"""``ringraft elo compare | match``: a game's experiments side by side, and a match between two of them."""
+"""``ringraft elo compare | match``: a game's runs side by side, and a match between two of them."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.base.outcomes import format_dollars, match_lines
-from ringraft.base.run_name import RunName
+from ringraft.base.run_name import FORM, RUN_FORM, UNNAMED, RunName
+from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import as_text, echo, output_options, printed, render
 from ringraft.cli.support.reasons import warn
+from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
 from ringraft.cli.training.agents import BOUNDS, rating_text, short_agent
 from ringraft.cli.training.loops import HOW_TO_PRICE
-from ringraft.cli.training.run_argument import parse_run
 from ringraft.client.ratings import Ratings
+from ringraft.client.training import Datasets
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -28,43 +31,75 @@ Body = Mapping[str, Any]
 
 
 async def trained_configs(client: Client) -> list[str]:
-    """The variants and experiments, the most recently active first. Raises CommandFailed if there are none."""
+    """The runs, the most recently active first. Raises CommandFailed if there are none."""
     if not (known := await Ratings(client).configs()):
         raise CommandFailed(ExitCode.ERROR, "nothing has been trained yet; start with `ringraft loop start`")
     return known
 
 
+async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[str]]:
+    """Return the game of these runs, and their names as the API takes them. Raises UsageError, ClientError."""
+    hint = "play a generation with `ringraft gauntlet start`"
+    runs = [parse_run(word, takes_generation=False, hint=hint) for word in words]
+    games = dict.fromkeys(run.game for run in runs)
+    if len(games) > 1 and len({(await Datasets(client).get(game))["config"] for game in games}) > 1:
+        raise click.UsageError(f"{' and '.join(games)} are different games or variants; give runs of one")
+    names = [run.name or UNNAMED for run in runs]
+    if len(set(names)) < len(names):
+        raise click.UsageError(f"{' '.join(words)} names one run twice; give different runs")
+    return runs[0].game, names
+
+
+def _are_runs(first: str, others: tuple[str, ...]) -> bool:
+    """Whether each word is a run. In the older form, a game is followed by bare names."""
+    game = parse_run(first).game
+    if any(":" in word for word in others):
+        return True
+    return ":" in first and any(_without_players(word) == _without_players(game) for word in others)
+
+
+def _without_players(variant: str) -> str:
+    return re.sub(r"_[0-9]+p$", "", variant)
+
+
+def _run_of(variant: str, name: str) -> str:
+    return variant if name == UNNAMED else f"{variant}:{name}"
+
+
 @click.command()
-@click.argument("game", required=False)
-@click.argument("names", nargs=-1, metavar="[NAME]…")
+@click.argument("game", required=False, metavar=f"[{FORM}]", shell_complete=completion.configs)
+@click.argument("others", nargs=-1, metavar="…", shell_complete=completion.configs)
 @cluster_command
 @watchable
-async def compare(target: Target, game: str | None, names: tuple[str, ...]) -> None:
-    """Compare a game's experiments, or two generations.
+async def compare(target: Target, game: str | None, others: tuple[str, ...]) -> None:
+    """Compare a game's runs, or two generations.
 
-    By default these are the 12 most recently active experiments of the most recently active game. The name - is the
-    training without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that differ.
-    --json also has each experiment's Elo by generation, games, hours and dollars.
+    One argument stands for the 12 most recently active runs of its game, and none for the most recently active game.
+    The name - is the run without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that
+    differ. --json also has each run's Elo by generation, games, hours and dollars.
 
     Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval.
 
     \b
     Examples:
       ringraft elo compare hex8
-      ringraft elo compare hex8 baseline wide --json
+      ringraft elo compare hex8:baseline hex8:wide --json
       ringraft elo compare hex8@30 hex8@40
     """
-    if game is not None and any("@" in word for word in (game, *names)):
-        await _compare_generations(target.client, [parse_run(word) for word in (game, *names)])
+    if game is not None and any("@" in word for word in (game, *others)):
+        await _compare_generations(target.client, [parse_run(word) for word in (game, *others)])
         return
+    names = list(others)
     if game is None:
         known = await trained_configs(target.client)
         game = next((key for key in known if ":" in key), known[0])
+    elif _are_runs(game, others):
+        game, names = await _names_of(target.client, (game, *others))
     render(await Ratings(target.client).compare(game, names), _print_comparison)
 
 
 async def _compare_generations(client: Client, runs: list[RunName]) -> None:
-    """A game may come first, to say whose experiments are meant."""
+    """A game may come first, to say whose runs are meant."""
     config = runs.pop(0).run if runs[0].generation is None else None
     if len(runs) != 2 or any(run.generation is None for run in runs):
         raise click.UsageError("give exactly two generations, as in: ringraft elo compare hex8@30 hex8@40")
@@ -89,7 +124,7 @@ def _print_comparison(found: Body) -> None:
         found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
     )
     columns = ("NAME", "!ELO#", "!±#", "?GEN#", "?GAMES#", "HOURS#", "COST#", "+BEHIND#", "+LOOP", "!DIFFERS~")
-    empty = f"{found['config']} has no experiments; start one with `ringraft loop start name=NAME`"
+    empty = f"{found['config']} has no runs; start one with `ringraft loop start`"
     print_table(columns, [_row(one, found["differences"]) for one in ranked], empty=empty)
     if ranked and output_options().has_headings:
         echo()
@@ -122,8 +157,9 @@ def _notes(found: Body) -> list[str]:
     for played in found["matches"]:
         lines += _match_lines(played)
     if verdict["state"] in ("unlinked", "different_params", "unclear"):
-        names = " ".join(one["name"] for one in rows) if len(rows) == 2 else "NAME NAME"
-        lines.append(f"To play their best models: ringraft elo match {found['config']} {names} --wait")
+        names = [one["name"] for one in rows] if len(rows) == 2 else ["NAME", "NAME"]
+        runs = " ".join(_run_of(found["config"], name) for name in names)
+        lines.append(f"To play their best models: ringraft elo match {runs} --wait")
     if all(one["dollars"] is None for one in rows):
         lines.append(HOW_TO_PRICE)
     elif unpriced := [one["name"] for one in rows if one["unpriced_share"]]:
@@ -139,21 +175,27 @@ def _match_lines(played: Body) -> list[str]:
 
 
 @click.command()
-@click.argument("game")
-@click.argument("names", nargs=2, metavar="NAME NAME")
+@click.argument("game", metavar=RUN_FORM, shell_complete=completion.configs)
+@click.argument("others", nargs=-1, required=True, metavar=RUN_FORM, shell_complete=completion.configs)
 @click.option("--games", type=click.IntRange(2, 100_000), default=None, help="The number of games. Default: 200.")
 @click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
 @cluster_command
-async def match(target: Target, game: str, names: tuple[str, str], games: int | None, wait: bool) -> int:
-    """Play the best models of two experiments against each other.
+async def match(target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool) -> int:
+    """Play the best models of two runs against each other.
 
-    The games count for the ratings, and so put both experiments on one scale. Prints the match's id, which ringraft
+    The games count for the ratings, and so put both runs on one scale. Prints the match's id, which ringraft
     gauntlet cancel takes.
 
     \b
     Examples:
-      ringraft elo match hex8 baseline wide --games 400 --wait
+      ringraft elo match hex8:baseline hex8:wide --games 400 --wait
     """
+    if len(others) == 1:
+        game, names = await _names_of(target.client, (game, *others))
+    elif len(others) == 2 and not _are_runs(game, others):
+        names = list(others)
+    else:
+        raise click.UsageError("give exactly two runs, as in: ringraft elo match hex8:baseline hex8:wide")
     started = await Ratings(target.client).match(game, names, num_games=games)
     warn(started["warnings"])
     if not wait:

@@ -67,7 +67,7 @@ def init(directory: Path, name: str) -> None:
         {"name": name, "directory": str(directory), "files": list(TEMPLATE_FILES)},
         printed(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}"),
         f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}",
-        f"  ringraft loop start board_type={name} --wait",
+        f"  ringraft loop start {name} --wait",
     )
 
 

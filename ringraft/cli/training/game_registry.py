@@ -81,7 +81,7 @@ async def add(target: Target, directory: Path) -> None:
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"selfplay", "train", "match"} <= game.stages.keys()
-    hint = f"next: ringraft loop start board_type={game.name} --wait" if can_train else ""
+    hint = f"next: ringraft loop start {game.name} --wait" if can_train else ""
     if failed := added.get("failed_loops"):
         hint = "next: " + "; ".join(f"ringraft loop resume {one}" for one in failed)
     elif loops := added.get("loops"):

@@ -7,16 +7,16 @@ from typing import Any
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, echo, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
+from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.agents import HASH_CHARS, rating_text
 from ringraft.client.training import Models
 
-with_name = click.option("--name", help="The experiment. Default: the training without a name.")
 CSV_FIELDS = (
     "generation",
     "elo",
@@ -32,12 +32,6 @@ CSV_FIELDS = (
     "node",
 )
 ITEM_WORDS = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
-
-
-def named(game: str, name: str | None) -> str:
-    if not game.strip("."):
-        raise click.UsageError(f"{game!r} is not a game; `ringraft game list` shows the known ones")
-    return game if name in (None, "-") else f"{game}:{name}"
 
 
 def ranges_text(ranges: Iterable[Mapping[str, int]]) -> str:
@@ -95,31 +89,31 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
 
 
 @click.command()
-@click.argument("game", shell_complete=completion.configs)
-@with_name
-@click.option("--to", required=True, type=click.IntRange(1, 1 << 40), metavar="N", help="The generation to go on from.")
+@run_argument(takes_generation=True, older=["name", "to"], metavar="GAME[:NAME]@N")
 @click.option(
-    "--best", type=click.IntRange(1, 1 << 40), metavar="N", help="Make this generation the best model. Default: --to."
+    "--best", type=click.IntRange(1, 1 << 40), metavar="M", help="Make this generation the best model. Default: N."
 )
 @click.option("--keep-games", is_flag=True, help="Do not exclude the games that later models played.")
 @DRY_RUN
 @cluster_command
-async def rollback(
-    target: Target, game: str, name: str | None, to: int, best: int | None, keep_games: bool, dry_run: bool
-) -> None:
-    """Take a training back to an earlier generation.
+async def rollback(target: Target, run: RunName, best: int | None, keep_games: bool, dry_run: bool) -> None:
+    """Take a run back to an earlier generation.
 
     That generation becomes the best model, the trainer's state becomes what its training left, and the games of later
     models are excluded. Trainings and gates in flight are cancelled, and loops and campaigns go on from there. Nothing
-    is deleted, and the last line of the output undoes it. "model list GAME" shows which states are kept.
+    is deleted, and the last line of the output undoes it. "model list GAME[:NAME]" shows which states are kept.
+    "loop recover" also restores the settings and the code.
 
     \b
     Examples:
-      ringraft model rollback hex8 --to 40 --dry-run
-      ringraft model rollback hex8 --name baseline --to 40
+      ringraft model rollback hex8@40 --dry-run
+      ringraft model rollback hex8:baseline@40
     """
+    if not run.generation:
+        fix = f"`ringraft model list {run.run}` shows them"
+        raise click.UsageError(f"{run} names no generation to go back to; write {run.run}@N with N from 1. {fix}")
     done = await Models(target.client).rollback(
-        named(game, name), to, best=best, keep_games=keep_games, dry_run=dry_run
+        run.run, run.generation, best=best, keep_games=keep_games, dry_run=dry_run
     )
     warn(done["warnings"])
     render(done, lambda _: echo(*_told(done)))
@@ -147,7 +141,7 @@ def _told(done: Mapping[str, Any]) -> list[str]:
         lines.append("Nothing was changed (--dry-run).")
     elif left != number or was:
         option = "" if left_best is None or left_best >= left else f" --best {left_best}"
-        lines.append(f"To undo it: ringraft model rollback {key} --to {left}{option}")
+        lines.append(f"To undo it: ringraft model rollback {key}@{left}{option}")
     return lines
 
 

@@ -5,17 +5,20 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.base.outcomes import cost_text, record_text, use_text, verdict_text
+from ringraft.base.run_name import RUN_FORM, RunName
+from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import ago, format_duration, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Commands, Rows
+from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.training import plans
 from ringraft.cli.training.agents import HASH_CHARS, pairs_text, rating_text, short_agent
@@ -28,7 +31,7 @@ from ringraft.client.ratings import Ratings
 if TYPE_CHECKING:
     from ringraft.client import Client
 
-EXAMPLE_ID = "loop-3f9c2a71b0d4"
+EXAMPLE_RUN = "hex8:big"
 PROMOTED = {"promoted": True, "rejected": False}
 """The outcomes that the table shows as yes and no."""
 ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
@@ -48,6 +51,11 @@ def _newest(report: Report) -> int:
     """The generation of the newest judged model, as ids and the dashboard count. A loop may continue another."""
     before = 0 if report.get("endless") else report.get("first_generation", 1) - 1
     return int(before + report.get("generation", 0))
+
+
+def _run_of(report: Report) -> str | None:
+    """A loop that only the archive knows has no ``config``."""
+    return report.get("config") or ":".join(filter(None, (report.get("board_type"), report.get("name")))) or None
 
 
 def _number(entry: Report) -> int:
@@ -114,7 +122,7 @@ def _shown(report: Report) -> Report:
         "id": report.get("id"),
         "state": report["state"],
         "why": report.get("why"),
-        "run": report.get("config") or report.get("board_type"),
+        "run": _run_of(report),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
@@ -184,7 +192,7 @@ def _summary(report: Report) -> list[str]:
     if report.get("verdict"):
         lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")
     elif history and report.get("config"):
-        lines.append(f"To see the gain: ringraft elo progress --config {report['config']}")
+        lines.append(f"To see the gain: ringraft elo progress {report['config']}")
     if report.get("ended_at"):
         took = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["created_at"])
         lines.append(
@@ -213,38 +221,70 @@ def _summary(report: Report) -> list[str]:
     return lines
 
 
+async def _add_run(_client: Client, text: str, body: dict[str, Any]) -> None:
+    run = parse_run(text, takes_generation=False, hint=f"to fork it, start a run of a new name with from={text}")
+    add_field(body, "board_type", run.game, run, "game")
+    add_field(body, "name", run.name, run, "run")
+
+
+def _check_run(_context: click.Context, _argument: click.Parameter, text: str) -> str:
+    """The cluster gets the text as it was typed, because it may be a loop's id."""
+    parse_run(text, takes_generation=False)
+    return text
+
+
+ID_ARGUMENT = click.argument("plan_id", metavar=RUN_FORM, callback=_check_run, shell_complete=completion.configs)
+ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
+
+{ABOUT_RUNS}
+
+A loop advances a run. The commands act on the run's unfinished loop, or else on its newest, and take a loop's id too.
+
+If a loop fails, "loop status" says why: fix the cause, send changed code with "game add", and use "loop resume". If its
+models got worse, use "loop recover"."""
+SETTINGS = """Each generation plays games and trains a model on them. Its gate, a match against the best model so far,
+decides whether that model becomes the best. GAME:NAME is a run with its own games and models, and a second start
+continues it.
+
+\b
+The main settings, with their defaults unless game.yaml has others:
+  generations=3     how many generations to train
+  endless=false     true keeps every slot busy until you cancel the loop
+  num_games=200     games of self-play in each generation
+  judge_games=40    games of each gate
+  final_games=200   games of the last model against the first
+  gate=true         false promotes every model that can play
+  on_collapse=warn  or pause, or rollback, when a model gets far worse
+  budget=DOLLARS    pause when the loop has cost this much
+  params=JSON       values for the game's parameters
+  from=RUN@N        fork this new run from that generation
+  games_from=RUN    play no games, and train on those of that run
+
+docs/reference/training.md lists all settings."""
 KIND = plans.Kind(
-    Loops, "training loop", "Run self-play, training and evaluation in a loop.",
-    "Each generation plays games, trains a model on them, and promotes the model if it beats the best one so far. The "
-    "main keys are board_type, generations (default 3) and three numbers of games: num_games of self-play per "
-    "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
-    "(200). endless=true keeps every slot busy until you cancel the loop. name=NAME makes it an experiment with its "
-    "own games and models, and from=NAME@N forks it from that generation of another. With games_from=NAME it plays no "
-    "games, and trains on those of another. gate=false promotes every model that can play. "
-    "docs/reference/training.md lists all keys.",
-    "board_type=hex5 generations=4 --wait",
+    Loops, "training loop", ABOUT, SETTINGS, "hex5 generations=4 --wait",
     _advance,
-    {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
+    {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
+    form=RUN_FORM, add_run=_add_run, argument=ID_ARGUMENT, example_id=EXAMPLE_RUN,
 )  # fmt: skip
 loop = plans.group_of(KIND)
-ID_ARGUMENT = plans.id_argument(KIND)
 
 commands = Commands(Loops, loop)
 commands.write("pause", Loops.pause, "Let the running items finish, and start no more.", "{id} is paused",
-               example=f"loop pause {EXAMPLE_ID}", options=[ID_ARGUMENT])  # fmt: skip
+               example=f"loop pause {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
 commands.write("resume", Loops.resume, "Continue a paused or failed loop, with its newest code.", "{id} is running",
-               example=f"loop resume {EXAMPLE_ID}", options=[ID_ARGUMENT])  # fmt: skip
+               example=f"loop resume {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
 
 
 @loop.command(
     "set",
     help=with_examples(
-        "Change the settings of a loop.\n\nThe keys are those of start, except board_type, num_players, name, endless, "
+        "Change the settings of a loop.\n\nThey are those of start, except num_players, endless, "
         "from, model and seed. games_from=null lets the loop play its own games. New params are merged into the "
         "loop's. Items that exist keep their settings.",
-        f"loop set {EXAMPLE_ID} window_games=1000000 'params={{\"visits\": 600}}'",
+        f"loop set {EXAMPLE_RUN} window_games=1000000 'params={{\"visits\": 600}}'",
     ),
 )
 @ID_ARGUMENT
@@ -261,15 +301,16 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
     "recover",
     help=with_examples(
         "Take a loop back to its strongest model.\n\nThis is a rollback that also restores the settings and the code "
-        "which trained that model, and resumes the loop. With on_collapse=rollback, a loop does it by itself.",
-        f"loop recover {EXAMPLE_ID} --to 40",
+        "which trained that model, and resumes the loop. With on_collapse=rollback, a loop does it by itself. "
+        "With @N, it goes back to that generation instead.",
+        f"loop recover {EXAMPLE_RUN}",
+        f"loop recover {EXAMPLE_RUN}@40",
     ),
 )
-@ID_ARGUMENT
-@click.option("--to", type=click.IntRange(min=1), metavar="GENERATION", help="Go back to this generation instead.")
+@run_argument(takes_generation=True, older=["to"])
 @cluster_command
-async def recover(target: Target, plan_id: str, to: int | None) -> None:
-    answer = await Loops(target.client).recover(plan_id, to=to)
+async def recover(target: Target, run: RunName) -> None:
+    answer = await Loops(target.client).recover(run.run, to=run.generation)
     warn(answer["warnings"])
     restored = f", and changed {answer['restored']}" if answer["restored"] else ""
     render(answer, f"{answer['id']} goes on from generation {answer['generation']}{restored}")

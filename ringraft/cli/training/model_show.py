@@ -15,10 +15,10 @@ from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, plural, print_fields, printed, render, transfer_bar, wants_document
 from ringraft.cli.support.request import Answer, Rows
+from ringraft.cli.support.run_argument import config_of, run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.agents import pairs_text, rating_text, short_agent
 from ringraft.cli.training.generations import parent_text, ranges_text
-from ringraft.cli.training.run_argument import RUN, config_of
 from ringraft.client import ClientError
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Models
@@ -30,7 +30,7 @@ CHANGES_SHOWN = 5
 
 
 @click.command()
-@RUN
+@run_argument(takes_generation=True)
 @cluster_command
 @watchable
 async def show(target: Target, run: RunName) -> None:
@@ -84,7 +84,7 @@ def _print_run(run: Answer, progress: Answer) -> None:
         "forked from": run.get("forked_from") and "{config}@{generation}".format_map(run["forked_from"]),
         "forks": ", ".join(f"{fork['config']} at {fork['generation']}" for fork in run.get("forks", ())),
         "games from": run.get("games_from"),
-        "experiments": ", ".join(run.get("experiments", ())),
+        "other runs": ", ".join(run.get("experiments", ())),
     }
     print_fields(fields.items())
 
@@ -140,7 +140,7 @@ FILES = Rows(
 
 
 @click.command()
-@RUN
+@run_argument(takes_generation=True)
 @click.option(
     "--to",
     type=click.Path(file_okay=False, path_type=Path),

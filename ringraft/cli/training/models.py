@@ -5,33 +5,31 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.run_name import FORM, RunName
 from ringraft.cli.files.check import LEADER_S
 from ringraft.cli.files.transfer import local_files
-from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import OutputFormat, ago, count_bar, echo_err, output_format, render, wants_document
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Rows
+from ringraft.cli.support.run_argument import ABOUT_RUNS, config_of, given_twice, model_of, run_argument
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import model_show
 from ringraft.cli.training.generations import (
     cancelled_text,
-    named,
     print_generations,
     print_generations_csv,
     ranges_text,
     rollback,
-    with_name,
 )
-from ringraft.cli.training.run_argument import config_of, parse_run
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
 from ringraft.client import ClientError
 from ringraft.client.files import Files
@@ -47,25 +45,14 @@ NONE = "none"
 DETAILS_AT_ONCE = 500
 DETAILS_S = 10.0
 """The list of generations waits this long for the ratings. A rollback needs the list, and not them."""
+ABOUT = f"Show, download and roll back the models of a run.\n\n{ABOUT_RUNS} Self-play uses the run's best model."
 
-
-@click.group()
-def model() -> None:
-    """Show or change the best model of each game variant.
-
-    A variant is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
-    training campaigns continue from it. A game's name stands for its default variant, and GAME:NAME is an experiment.
-
-    \b
-    Examples:
-      ringraft model list
-    """
-
+model = click.Group("model", help=with_examples(ABOUT, "model list", "model show hex8:baseline@40"))
 
 BEST = Rows(
     "items",
     {
-        "CONFIG": "config",
+        "RUN": "config",
         "!MODEL": lambda row: row["model"] or NONE,
         "?GENERATION#": lambda row: row.get("generation"),
         "?ABANDONED": lambda row: ranges_text(row.get("abandoned", ())) or None,
@@ -79,15 +66,14 @@ BEST = Rows(
 
 
 @model.command("list")
-@click.argument("game", required=False, metavar="[GAME[:NAME][@N]]", shell_complete=completion.configs)
-@with_name
+@run_argument(takes_generation=True, required=False, older=["name"])
 @click.option("--first", type=click.IntRange(1, 1 << 40), metavar="N", help="Begin with this generation.")
 @cluster_command
 @watchable
-async def list_models(target: Target, game: str | None, name: str | None, first: int | None) -> None:
-    """List the best models, or the generations of one game.
+async def list_models(target: Target, run: RunName | None, first: int | None) -> None:
+    """List all runs, or the generations of one.
 
-    With GAME, it shows the newest 100 generations: each one's parent, Elo, version of the code and games in its window,
+    For a run, it shows the newest 100 generations: each one's parent, Elo, version of the code and games in its window,
     whether its trainer's state is kept for a rollback, and what changed for it. -o csv gives all generations, with
     their losses, statistics and settings.
 
@@ -96,13 +82,13 @@ async def list_models(target: Target, game: str | None, name: str | None, first:
       ringraft model list
       ringraft model list hex8:baseline -o csv
     """
-    if game is not None:
-        run = parse_run(game)
-        run = run if name is None else replace(parse_run(named(run.run, name)), generation=run.generation)
+    if run is not None:
+        if first is not None and run.generation is not None:
+            raise given_twice("first generation", run, f"--first {first}")
         await _list_generations(target.client, await config_of(target.client, run), first or run.generation or None)
         return
-    if name is not None or first is not None:
-        raise click.UsageError("--name and --first need a GAME")
+    if first is not None:
+        raise click.UsageError(f"--first {first} needs a run, as in: ringraft model list hex8 --first {first}")
     rows = [dict(row) for row in await Models(target.client).all()]
     if not wants_document():
         await _count_copies(target.client, rows)
@@ -157,14 +143,13 @@ model.add_command(model_show.games)
 
 
 @model.command()
-@click.argument("name", metavar="GAME|NAME@N|SHA256", shell_complete=completion.configs)
+@run_argument(takes_generation=True, metavar=f"{FORM}|SHA256")
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", help="The directory to put it in.")
 @cluster_command
-async def download(target: Target, name: str, to: Path) -> None:
+async def download(target: Target, run: RunName, to: Path) -> None:
     """Download a model's file or directory, and print its path.
 
-    A game, a variant or GAME:EXPERIMENT stands for its best model, and GAME@N or EXPERIMENT@N for generation N. A hash
-    may be shortened to 8 characters.
+    A run without @N stands for its best model. A hash may be shortened to 8 characters.
 
     \b
     Examples:
@@ -173,23 +158,20 @@ async def download(target: Target, name: str, to: Path) -> None:
     """
     from ringraft.cli.training.model_files import get_model
 
-    sha256 = name.lower() if SHA256.match(name.lower()) else await _named(target.client, name)
+    sha256 = await _named(target.client, run)
     with local_files():
         path = await get_model(target.client, sha256, to)
     render({"model": sha256, "path": str(path)}, lambda _: click.echo(path))
 
 
-async def _named(client: Client, name: str) -> str:
-    """The model that a game's name or an abbreviated hash stands for. Raises CommandFailed, ClientError."""
-    if "@" in name:
-        return (await Models(client).named(str(parse_run(name))))["model"]
+async def _named(client: Client, run: RunName) -> str:
+    """The model that a run, a generation or a hash stands for. Raises CommandFailed, ClientError."""
+    name = str(run)
+    if SHA256.match(name.lower()):
+        return name.lower()
     if PREFIX.fullmatch(name.lower()) and not await if_found(Models(client).get(name)):
         return await _expanded(client, name)
-    found = await Models(client).get(name)
-    if found["model"] is None:
-        hint = f"try {', '.join(found['experiments'][:5])}" if found.get("experiments") else "see `ringraft model list`"
-        raise CommandFailed(ExitCode.NOT_FOUND, f"{found['config']} has no best model yet; {hint}")
-    return str(found["model"])
+    return await model_of(client, run)
 
 
 async def _expanded(client: Client, prefix: str) -> str:
@@ -199,21 +181,31 @@ async def _expanded(client: Client, prefix: str) -> str:
 
 
 @model.command()
-@click.argument("config", shell_complete=completion.configs)
-@click.argument("sha256", metavar="SHA256|NAME@N|PATH|none")
+@run_argument(takes_generation=True)
+@click.argument("sha256", required=False, metavar="[MODEL]")
 @cluster_command
-async def promote(target: Target, config: str, sha256: str) -> None:
-    """Make a model the best one, without evaluating it.
+async def promote(target: Target, run: RunName, sha256: str | None) -> None:
+    """Make a model the run's best one, without a gate.
+
+    The model is the run's generation N, or else MODEL: a file or directory to upload, another run's generation, a
+    SHA-256 of at least 8 characters, or "none" for no best model.
 
     Trainings and gates in flight that would replace it are cancelled, and loops and campaigns go on from it. The games
     and a trainer's {state} stay as they are, so such a trainer's next model undoes this; "model rollback" goes back for
-    good. A file or directory is uploaded first. With "none", the variant has no best model. A hash may be shortened to
-    8 characters.
+    good.
 
     \b
     Examples:
-      ringraft model promote hex8_2p model.pt
+      ringraft model promote hex8@40
+      ringraft model promote hex8:baseline model.pt
     """
+    if sha256 is None:
+        if run.generation is None:
+            raise click.UsageError(f"{run} names no model; write {run}@N, or give a MODEL after it")
+        sha256 = await model_of(target.client, run)
+    elif run.generation is not None:
+        raise given_twice("model", run, sha256)
+    config = await config_of(target.client, run)
     is_path = sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256)
     if not is_path and PREFIX.fullmatch(sha256.lower()):
         sha256 = await _expanded(target.client, sha256)
@@ -237,7 +229,7 @@ model.add_command(rollback)
 
 
 @click.command()
-@click.argument("values", nargs=-1, metavar="[CONFIG=0..1|none]…")
+@click.argument("values", nargs=-1, metavar="[VARIANT=0..1|none]…")
 @cluster_command
 async def priorities(target: Target, values: tuple[str, ...]) -> None:
     """Show how self-play is divided between game variants.
@@ -265,7 +257,7 @@ def _print_priorities(found: Answer) -> None:
          *(f"{row['points'].get(name, 0)} of {found['most'][name]}" for name in names), row["total"])
         for row in found["items"]
     ]  # fmt: skip
-    print_table(("CONFIG", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
+    print_table(("VARIANT", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
         echo_err(f"no game variant has queued work or a campaign; the default weight is {found['default']}")
 
@@ -275,4 +267,4 @@ def _curriculum_value(text: str) -> tuple[str, float | None]:
     try:
         return name, None if equals and value == "none" else float(value)
     except ValueError:
-        raise CommandFailed(ExitCode.USAGE, f"{text}: expected CONFIG=0..1, such as hex8_2p=0.9") from None
+        raise CommandFailed(ExitCode.USAGE, f"{text}: expected VARIANT=0..1, such as hex8_2p=0.9") from None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.run_name import FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -28,6 +29,7 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Cell, Option, Rows, fields_and
+from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.agents import short_agent
@@ -48,11 +50,32 @@ BRIEF = ("id", "state", "best")
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
 """Maps a plan's status to the values of its progress bar: the amount done, the total, and the current activity."""
+AGENTS = (
+    "An agent is any player: a model, as GAME[:NAME]@N, its SHA-256 or best (of the run GAME), or a fixed agent such "
+    "as random."
+)
+
+
+async def _add_game(_client: Client, text: str, body: dict[str, Any]) -> None:
+    run = parse_run(text)
+    if str(run) != run.game:
+        raise click.UsageError(f"this command takes a game, and not a run or generation like {text}; write {run.game}")
+    add_field(body, "board_type", run.game, run, "game")
+
+
+async def _add_candidate(client: Client, text: str, body: dict[str, Any]) -> None:
+    run = parse_run(text)
+    add_field(body, "board_type", run.game, run, "game")
+    if run.name is not None and body.get("promote"):
+        fix = f"to mean that, write {run.game} candidate={run.run}@N; otherwise use `ringraft model promote`"
+        raise click.UsageError(f"promote=true replaces the best model of the run {run.game}, not of {run.run}; {fix}")
+    if str(run) != run.game or "candidate" not in body:
+        add_field(body, "candidate", await model_of(client, run), run, "candidate")
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """Describes one kind of plan (gauntlet, tournament, CMA-ES run or training loop) for its generated commands."""
+    """Describes one kind of plan (gauntlet, tournament, CMA-ES search or training loop) for its generated commands."""
 
     subject: type[Plans[Any, Any]]
     noun: str
@@ -73,40 +96,52 @@ class Kind:
     """Rewrites a status for people."""
     summary_of: Callable[[Report], list[str]] | None = None
     """The sentences that ``--wait`` ends with, in place of most fields of the status."""
+    form: str = "GAME"
+    """The first argument of ``start``."""
+    add_run: Callable[[Client, str, dict[str, Any]], Awaitable[None]] = _add_game
+    """Puts that argument into the request."""
+    argument: Option | None = None
+    """The argument ``plan_id`` of the other commands, if it takes more than ids."""
+    example_id: str = ""
+    needs_game: bool = True
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
 
 
-def id_argument(kind: Kind) -> Option:
+def _id_argument(kind: Kind) -> Option:
+    if kind.argument is not None:
+        return kind.argument
     ids = completion.from_cluster(lambda client: kind.subject(client).all(PAGE_MAX), "id")
     return click.argument("plan_id", metavar="ID", shell_complete=ids)
 
 
 def group_of(kind: Kind) -> click.Group:
-    name, noun, example_id = kind.subject.kind, kind.noun, f"{kind.subject.kind}-3f9c2a71b0d4"
+    name, noun = kind.subject.kind, kind.noun
+    nouns = f"{noun}es" if noun.endswith("ch") else f"{noun}s"
+    example_id = kind.example_id or f"{name}-3f9c2a71b0d4"
     start_example = f"{name} start {kind.example}"
     group = click.Group(name, help=with_examples(kind.summary, start_example, f"{name} list"))
 
     @group.command(help=with_examples(f"Start a {noun} and print its id.\n\n{kind.options}", start_example))
-    @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
+    @click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
     @click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
     @cluster_command
-    async def start(target: Target, config: tuple[str, ...], wait: bool) -> int:
-        return await _start(target.client, kind, config, wait=wait)
+    async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
+        return await _start(target.client, kind, words, wait=wait)
 
-    @group.command("list", help=with_examples(f"List {noun}s, unfinished and recent ones first.", f"{name} list"))
+    @group.command("list", help=with_examples(f"List {nouns}, unfinished and recent ones first.", f"{name} list"))
     @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
     @cluster_command
     @watchable
     async def list_plans(target: Target, limit: int) -> None:
         found = (await kind.subject(target.client).all(limit))[:limit]
-        columns = ("ID", "STATE", "GAME", *kind.columns, "?AGE#", "ERROR~")
+        columns = ("ID", "STATE", *kind.columns, "?AGE#", "ERROR~")
         rows = (_row(kind, row) for row in found)
-        render({"items": found}, lambda _: print_table(columns, rows, empty=f"no {noun}s"))
+        render({"items": found}, lambda _: print_table(columns, rows, empty=f"no {nouns}"))
 
     @group.command(help=with_examples(f"Cancel a {noun} and its unfinished items.", f"{name} cancel {example_id}"))
-    @id_argument(kind)
+    @_id_argument(kind)
     @cluster_command
     async def cancel(target: Target, plan_id: str) -> None:
         done = await kind.subject(target.client).cancel(plan_id)
@@ -117,7 +152,7 @@ def group_of(kind: Kind) -> click.Group:
         render(done, f"{done['id']} is cancelled{more}")
 
     @group.command(help=with_examples(f"Show the progress and results of a {noun}.", f"{name} status {example_id}"))
-    @id_argument(kind)
+    @_id_argument(kind)
     @cluster_command
     @watchable
     async def status(target: Target, plan_id: str) -> None:
@@ -129,7 +164,12 @@ def group_of(kind: Kind) -> click.Group:
 
 
 async def _start(client: Client, kind: Kind, words: tuple[str, ...], *, wait: bool) -> int:
-    body = dict(parse_pairs(await expand_pairs(client, words)))
+    run, pairs = split_run(words)
+    body = dict(parse_pairs(await expand_pairs(client, pairs, has_game=run is not None)))
+    if run is not None:
+        await kind.add_run(client, run, body)
+    elif kind.needs_game and "board_type" not in body:
+        raise click.UsageError(f"{kind.form} is missing; write it first: {kind.subject.kind} start {kind.example}")
     started = await kind.subject(client).start(body)
     await warn_of_missing_models(client, body)
     warn(started.get("warnings", ()))
@@ -173,11 +213,11 @@ def _problem_line(problem: Report) -> str:
 def _row(kind: Kind, row: Report) -> tuple[Any, ...]:
     own = (row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values())
     why = None if row["state"] == "cancelled" else row.get("why") or row["error"]
-    return row["id"], row["state"], row.get("board_type"), *own, age(row["created_at"]), why
+    return row["id"], row["state"], *own, age(row["created_at"]), why
 
 
 async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
-    """Wait for a gauntlet, tournament, CMA-ES run or training loop to end, and return its last status report.
+    """Wait for a gauntlet, tournament, CMA-ES search or training loop to end, and return its last status report.
 
     A terminal gets a progress bar, and a log gets a line for each new activity. Both get a warning when an item fails
     or cannot run, because the plan may keep retrying or waiting for a long time.
@@ -233,31 +273,34 @@ def agent_cell(name: str) -> Cell:
 
 GAUNTLET = Kind(
     Gauntlets, "gauntlet", "Test a candidate model against opponents.",
-    "It plays until a sequential test decides whether the candidate is stronger. The main keys are board_type, "
-    "candidate and opponents. An agent is a model's SHA-256, NAME@GENERATION, best, random or mcts-N.",
-    "board_type=hex8 candidate=mcts-64 --wait",
+    "It plays until a sequential test decides whether the candidate is stronger. The candidate is that "
+    "generation, or else the run's best model; after a bare GAME, candidate=AGENT names another. opponents is a list "
+    f"of agents. {AGENTS}",
+    "hex8@40 'opponents=[\"random\"]' --wait",
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
-    {"CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
+    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
     (Rows("opponents", {"OPPONENT": agent_cell("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
                         "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": interval_cell("elo"), "+LLR#": "llr",
                         "+DISTINCT#": lambda row: row.get("distinct")}),),
+    form=FORM, add_run=_add_candidate,
 )  # fmt: skip
 gauntlet = group_of(GAUNTLET)
 tournament = group_of(Kind(
     Tournaments, "tournament", "Play several agents against each other.",
-    "The main keys are agents, board_type and format. An agent is a model's SHA-256, NAME@GENERATION, best, "
-    "random or mcts-N.",
-    "'agents=[\"random\", \"mcts-16\"]' --wait",
+    f"The main keys are agents and format. {AGENTS}",
+    "hex8 'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
-    {"FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
+    {"GAME": "board_type", "FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
     (Rows("standings", {"RANK#": "rank", "!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
                         "WON#": "won", "+BUCHHOLZ#": "buchholz"}),),
+    needs_game=False,
 ))  # fmt: skip
 cmaes = group_of(Kind(
-    CmaesRuns, "CMA-ES run", "Tune heuristic weights with CMA-ES.",
-    "The main keys are board_type, generations and population.",
+    CmaesRuns, "CMA-ES search", "Tune heuristic weights with CMA-ES.",
+    "The main keys are generations and population.",
     "generations=20 population=8",
     lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
-    {"GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
+    {"GAME": "board_type", "GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
     (Rows("history", {"BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
+    form="[GAME]", needs_game=False,
 ))  # fmt: skip

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from ringraft.base.run_name import RUN_FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -13,6 +14,7 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import age, echo_err, printed, render
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.run_argument import add_field, given_twice, parse_run, split_run
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.client.automation import Campaigns
 
@@ -25,13 +27,13 @@ def campaign() -> None:
 
     \b
     Examples:
-      ringraft campaign create selfplay board_type=hex8 --target 100000
+      ringraft campaign create selfplay hex8 --target 100000
     """
 
 
 @campaign.command()
 @click.argument("work_type", shell_complete=completion.work_types)
-@click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
+@click.argument("words", nargs=-1, metavar=f"[{RUN_FORM}] [KEY=VALUE]…")
 @click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
 @click.option("--target", type=click.IntRange(1), help="Stop after this many games (see --unit). Default: no limit.")
 @click.option("--unit", help="The field of an item's config that counts toward --target. Default: num_games.")
@@ -50,26 +52,27 @@ def campaign() -> None:
 @click.option("--until-elo", type=int, help="Stop when an agent reaches this Elo rating in the campaign's game.")
 @click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test (SPRT) with these Elo bounds ends.")
 @click.option(
-    "--min-games", type=click.IntRange(1), help="New games that a training campaign needs before each training run."
+    "--min-games", type=click.IntRange(1), help="New games that a training campaign needs before each training."
 )
-@click.option("--cooldown-s", type=click.FloatRange(0), help="Minimum seconds between the runs of a training campaign.")
+@click.option("--cooldown-s", type=click.FloatRange(0), help="Minimum seconds between a campaign's trainings.")
 @click.option(
     "--window", type=click.IntRange(1, 256), help="Train on the games of this many of the newest self-play items."
 )
 @click.option(
     "--window-games", type=click.IntRange(1), help="Train on the newest self-play items that hold this many games."
 )
-@click.option("--experiment", help="Use this experiment's games and models instead of those of the game itself.")
+@click.option("--experiment", hidden=True)
 @cluster_command
 async def create(target_: Target, **given: Any) -> None:
     """Create a campaign and print its id.
 
-    A training campaign creates an item whenever --min-games and --cooldown-s are satisfied.
+    The items of a game use the games and models of the run GAME[:NAME], and KEY=VALUE is their config. A training
+    campaign creates an item whenever --min-games and --cooldown-s are satisfied.
 
     \b
     Examples:
-      ringraft campaign create selfplay board_type=hex8 --target 100000
-      ringraft campaign create training board_type=hex8 --min-games 2000
+      ringraft campaign create selfplay hex8 --target 100000
+      ringraft campaign create training hex8:big --min-games 2000
     """
     body = _body(given)
     done = await Campaigns(target_.client).create(**body)
@@ -79,8 +82,11 @@ async def create(target_: Target, **given: Any) -> None:
 
 def _body(given: dict[str, Any]) -> dict[str, Any]:
     plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
-    body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(given["config"]))}
+    text, pairs = split_run(given["words"])
+    body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(pairs))}
     body |= {name: given[name] for name in (*plain, "experiment") if given[name] is not None}
+    if text is not None:
+        _add_run(body, text)
     if given["requirements"]:
         body["requirements"] = given["requirements"]
     stop: dict[str, Any] = {"elo": given["until_elo"]} if given["until_elo"] is not None else {}
@@ -90,6 +96,20 @@ def _body(given: dict[str, Any]) -> dict[str, Any]:
         name: given[name] for name in ("min_games", "cooldown_s", "window", "window_games") if given[name] is not None
     }
     return body | ({"stop": stop} if stop else {}) | ({"training": rule} if rule else {})
+
+
+def _add_run(body: dict[str, Any], text: str) -> None:
+    run = parse_run(text, takes_generation=False, hint=f"give model={text} to play with that one")
+    add_field(body["config"], "board_type", run.game, run, "game")
+    if run.name is None:
+        return
+    if "experiment" in body:
+        raise given_twice("run", run, f"--experiment {body['experiment']}")
+    body["experiment"] = run.name
+
+
+def _run_of(campaign: Answer) -> str | None:
+    return ":".join(filter(None, (campaign["class"], campaign.get("experiment")))) or None
 
 
 def _sprt(text: str) -> dict[str, float]:
@@ -102,7 +122,7 @@ def _sprt(text: str) -> dict[str, float]:
 
 
 ROWS = Rows("items", {
-    "CAMPAIGN": "campaign_id", "TYPE": "work_type", "CONFIG": "class",
+    "CAMPAIGN": "campaign_id", "TYPE": "work_type", "RUN": _run_of,
     "STATE": lambda one: "HELD" if _is_held(one) else one["state"], "DONE#": "done", "?OPEN#": "open",
     "TARGET#": "target", "?UNIT": "unit", "LIVE#": lambda one: one["items"]["live"],
     "FAILED#": lambda one: one["items"]["failed"], "?AGE#": lambda one: age(one["created_at"]),

@@ -64,9 +64,9 @@ async def expand_agents(client: Client, texts: Sequence[str]) -> list[str]:
     return [PREFIX.sub(expand, text) for text in texts]
 
 
-async def expand_pairs(client: Client, words: Sequence[str]) -> list[str]:
+async def expand_pairs(client: Client, words: Sequence[str], *, has_game: bool = False) -> list[str]:
     """Expand the models in a game's KEY=VALUE arguments. Do it before parsing them: a hash may look like a number."""
-    if not any(word.startswith("board_type=") for word in words):
+    if not has_game and not any(word.startswith("board_type=") for word in words):
         return list(words)
     naming = [word for word in words if word.partition("=")[0] in MODEL_FIELDS]
     expanded = dict(zip(naming, await expand_agents(client, naming), strict=True))

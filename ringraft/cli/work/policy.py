@@ -29,14 +29,15 @@ resume = commands.write("resume", Policy.resume, "Resume a paused work type.", "
     help="Set a work type's relative share of the workers. Repeatable.",
 )
 @click.option(
-    "--config",
-    "configs",
+    "--variant",
+    "variants",
     multiple=True,
-    metavar="CONFIG=WEIGHT",
+    metavar="VARIANT=WEIGHT",
     help="Set the relative share of the workers for a game variant, such as hex8_2p. Repeatable.",
 )
+@click.option("--config", "configs", multiple=True, hidden=True)
 @cluster_command
-async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ...]) -> None:
+async def weights(target: Target, types: tuple[str, ...], variants: tuple[str, ...], configs: tuple[str, ...]) -> None:
     """Show or set the weights of work types and variants.
 
     Workers are shared between work types and variants in proportion to their weights. A WEIGHT is 1 to 100, and the
@@ -44,15 +45,16 @@ async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ..
 
     \b
     Examples:
-      ringraft work weights --type training=30 --config hex8_2p=20
+      ringraft work weights --type training=30 --variant hex8_2p=20
     """
-    found = await Policy(target.client).weights(dict(map(_weight, types)), dict(map(_weight, configs)))
+    found = await Policy(target.client).weights(dict(map(_weight, types)), dict(map(_weight, configs + variants)))
     warn(found.get("warnings", ()))
     render(found, _print_weights, f"the default weight is {found['default']}")
 
 
 def _print_weights(found: Answer) -> None:
-    rows = [(kind, name, weight) for kind in ("types", "configs") for name, weight in found[kind].items()]
+    kinds = {"types": found["types"], "variants": found["configs"]}
+    rows = [(kind, name, weight) for kind, by_name in kinds.items() for name, weight in by_name.items()]
     print_table(("KIND", "!NAME", "WEIGHT#"), rows, empty="no scheduling weights are set")
 
 
@@ -142,7 +144,7 @@ quarantine = commands.read(
     "quarantine", Policy.quarantine, "List the game variants whose items fail repeatedly.\n\n"
     "A variant is quarantined (STATE held) after several items in a row failed soon after their start. Its items are "
     'not started until you run "work unquarantine". A suspected variant has too few failures for that, and still runs.',
-    Rows("items", {"TYPE": "work_type", "!CONFIG": "config",
+    Rows("items", {"TYPE": "work_type", "!VARIANT": "config",
                    "STATE": lambda one: "held" if one["is_held"] else "suspected",
                    "?SINCE": lambda one: ago(one["since"]), "FAILURES#": "failures",
                    "?NODES": lambda one: ", ".join(one["nodes"]), "ERROR~": "error"},

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from ringraft.games.arguments import UNNAMED as UNNAMED
+from ringraft.base.run_name import UNNAMED as UNNAMED
 from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables

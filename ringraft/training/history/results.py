@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,7 +17,7 @@ from ringraft.training.history import result_table
 from ringraft.training.history.workers import RecentResults
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
 from ringraft.training.ratings.pool import Pool
-from ringraft.training.ratings.results import GameResult
+from ringraft.training.ratings.results import GameResult, model_of
 
 if TYPE_CHECKING:
     from ringraft.training.ratings.fit import Fitted
@@ -28,6 +28,8 @@ T = TypeVar("T")
 
 ROWS_AT_ONCE: Final = 5000
 """Results that one read adds up, so that it does not hold up the archive's other work."""
+ROWS_SEARCHED: Final = 1000
+"""One page of a run's history is chosen from this many results of its variant."""
 CACHED_CONFIGS_MAX: Final = 64
 """Number of variants whose ratings are cached."""
 WAITED_AGENTS_MAX: Final = 1500
@@ -107,11 +109,22 @@ class Results:
         """The game result with this key, or None. Raises ArchiveBusy."""
         return await self._archive.read(lambda connection: result_table.find(connection, key))
 
-    async def history(self, config: str | None, cursor: str | None, limit: int) -> tuple[list[GameResult], str | None]:
-        """Results, the newest first, and the cursor of the next page. Raises ArchiveBusy, BadCursor."""
-        found = await self._archive.read(lambda connection: result_table.newest(connection, config, cursor, limit + 1))
-        page = found[:limit]
-        return page, f"{page[-1].at_wall_ms}~{page[-1].key}" if len(found) > limit else None
+    async def history(
+        self, config: str | None, cursor: str | None, limit: int, models: Container[str | None] | None = None
+    ) -> tuple[list[GameResult], str | None]:
+        """Results, the newest first, and the cursor of the next page. Raises ArchiveBusy, BadCursor.
+
+        With ``models``, only their results are returned, so a page may be short although more follow.
+        """
+        count = limit if models is None else max(limit, ROWS_SEARCHED)
+        rows = await self._archive.read(lambda connection: result_table.newest(connection, config, cursor, count + 1))
+        page: list[GameResult] = []
+        for number, result in enumerate(rows, 1):
+            if models is None or any(model_of(agent)[0] in models for agent in result.agents):
+                page.append(result)
+            if number < len(rows) and (len(page) == limit or number == count):
+                return page, f"{result.at_wall_ms}~{result.key}"
+        return page, None
 
     async def configs(self) -> list[str]:
         """The variants (such as ``hex8_2p``) that have rated game results. Raises ArchiveBusy."""

@@ -42,6 +42,6 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     assert (synced.returncode, "2 results" in synced.stderr) == (0, True)
     run(tmp_path, "elo", "result", "hex8", "cd" * 32, model, "--wins", "30", "--losses", "10", *addr)
     lines = [line.split(None, 1) for line in run(tmp_path, "elo", "progress", *addr).stdout.splitlines()]
-    assert lines[:3] == [["config", "hex8_2p"], ["stronger", "Yes"], ["gain", "+185 Elo (+63 to +307)"]]
+    assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+185 Elo (+63 to +307)"]]
     unknown = run(tmp_path, "elo", "progress", "--config", "hex9_2p", *addr)
     assert (unknown.returncode, "try hex8_2p" in unknown.stderr) == (ExitCode.ERROR, True)

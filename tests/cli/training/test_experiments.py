@@ -29,7 +29,7 @@ async def test_experiments_are_compared_and_a_match_is_followed_to_its_verdict(r
             ("wide", "epochs=4"),
         ]
         assert "0.0006" in lines[1].split(), "the hours of a run of 2 seconds"
-        assert "ringraft elo match hex5_2p deep wide" in lines[-2] and "node.cost_per_hour" in lines[-1]
+        assert "ringraft elo match hex5_2p:deep hex5_2p:wide" in lines[-2] and "node.cost_per_hour" in lines[-1]
 
         waiting = run("match", "hex5", "deep", "wide", "--games", "40", "--wait", "--json")
         await until(lambda: waiting.done() or node.replica.machine.tables.indexes.pending.get("plan"))

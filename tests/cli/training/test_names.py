@@ -49,7 +49,7 @@ def test_an_export_replaces_nothing_and_enters_no_other_game_unasked(live, ok, t
 
 def test_a_game_stands_for_its_variant_and_a_short_hash_for_its_model(live, ok, tmp_path):
     first, second = (imported(ok, tmp_path / name, "hex5", "--name", name) for name in "cd")
-    assert "add --name with one of c, d" in live("dataset", "show", "hex5")[2]
+    assert "one of hex5_2p:c, hex5_2p:d" in live("dataset", "show", "hex5")[2]
     assert "hex5_2p:c" in live("model", "download", "hex5")[2]
     ok("elo", "result", "hex5", first[:12], f"{second[:12]}@32", "--wins", 3)
     ok("elo", "result", "hex5", first, "random", "--wins", 3)

@@ -1,0 +1,78 @@
+"""The loop that a request names: by its run, by its id, or by the start of that."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+from ringraft.api.server import game_catalog
+from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
+from ringraft.auth.problems import Problem
+from ringraft.base.run_name import RunName
+from ringraft.base.schema import Field, String
+from ringraft.state.model import LOOP_PREFIX
+from ringraft.state.records import ACTIVE, PAUSED, LoopRecord
+from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.training.history.loops import settings_of
+
+_WORD: Final = "[A-Za-z0-9][A-Za-z0-9._-]*"
+LOOP: Final = Field(
+    String(256, 1, f"^{_WORD}(?::(?:-|{_WORD}))?$", "a run as GAME[:NAME], or a loop's id"),
+    "A run as `GAME[:NAME]`, for its unfinished loop or else its newest. Or a loop's id, or the start of it.",
+    required=True,
+)
+UNFINISHED: Final = (ACTIVE, PAUSED)
+
+
+def id_of(tables: Tables, given: str, *, usable: Container[str] = UNFINISHED, is_exact: bool = False) -> str:
+    """Return the id of the loop that ``given`` names. Raises Problem if it is ambiguous, or a run without a loop.
+
+    Any other unknown word is returned, because the archive may know it as an id.
+
+    Programs rely on two older forms. A run's name stands for it without the game. And a bare game whose own loop is not
+    in a ``usable`` state stands for the only current loop of all its runs, unless ``is_exact``.
+    """
+    word = given.lower()
+    if word in tables.loops:
+        return word
+    records = sorted(tables.loops.values(), key=lambda loop: (loop.created_wall_ms, loop.loop_id))
+    loops = _current([loop for loop in records if loop.experiment.lower() == word])
+    digits = word.removeprefix(LOOP_PREFIX)
+    if not loops and len(digits) >= PREFIX_DIGITS_MIN:
+        loops = [loop for loop in records if loop.loop_id.startswith(LOOP_PREFIX + digits)]
+    if not loops:
+        loops = _of_run(tables, records, RunName.parse(given), usable, is_exact=is_exact or SEPARATOR in given)
+    if len(loops) > 1:
+        choices = ", ".join(f"{loop.loop_id} ({loop.key})" for loop in loops[-IDS_SHOWN:])
+        raise Problem("not_found", f"{given} stands for {len(loops)} loops; give a whole id or run: {choices}")
+    if loops:
+        return loops[0].loop_id
+    if SEPARATOR in given or game_catalog.find(tables, given) is not None:
+        runs = list(dict.fromkeys(loop.key for loop in reversed(records)))[:IDS_SHOWN]
+        hint = f"the newest are of {', '.join(runs)}" if runs else "start one with `ringraft loop start`"
+        raise Problem("not_found", f"there is no loop of the run {given}; {hint}")
+    return word
+
+
+def _of_run(
+    tables: Tables, records: list[LoopRecord], run: RunName, usable: Container[str], *, is_exact: bool
+) -> list[LoopRecord]:
+    of_game = [loop for loop in records if run.game.lower() in _game_names(loop)]
+    named = [loop for loop in of_game if loop.experiment == (run.name or "")]
+    _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
+    own = _current([loop for loop in named if loop.class_key == default_variant] or named)
+    if is_exact or any(loop.state in usable for loop in own):
+        return own
+    of_all_runs = _current(of_game)
+    return own if own and len(of_all_runs) > 1 else of_all_runs
+
+
+def _current(records: list[LoopRecord]) -> list[LoopRecord]:
+    """The unfinished loops, or else the last one of each run."""
+    return [loop for loop in records if not loop.has_ended] or list({loop.key: loop for loop in records}.values())
+
+
+def _game_names(record: LoopRecord) -> tuple[str, str]:
+    """The names of a loop's game and variant."""
+    return str(settings_of(record).get("board_type", record.class_key)).lower(), record.class_key.lower()

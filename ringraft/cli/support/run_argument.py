@@ -1,0 +1,133 @@
+"""The argument ``GAME[:NAME][@N]`` of the training commands, and the older forms that stand for its parts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.base.run_name import FORM, RUN_FORM, UNNAMED, RunName
+from ringraft.cli.support import completion
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.request import Option
+from ringraft.client.training import Models
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+ABOUT_RUNS = (
+    "A run is a line of training with its own games and models. It is written GAME, or GAME:NAME for each further run "
+    "of that game, and @N after it is its generation N. GAME may be a variant: a game with a number of players, such "
+    "as hex8_2p."
+)
+OLDER_OPTIONS = {
+    "config": click.option("--config", hidden=True),
+    "name": click.option("--name", hidden=True),
+    "to": click.option("--to", type=click.IntRange(1, 1 << 40), hidden=True),
+}
+"""They give the whole run, its name and its generation."""
+
+
+def parse_run(text: str, *, takes_generation: bool = True, hint: str = "") -> RunName:
+    """``hint`` says where a generation belongs instead. Raises click.UsageError."""
+    try:
+        run = RunName.parse(text)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    if run.generation is not None and not takes_generation:
+        fix = f"write {run.run}, and {hint}" if hint else f"write {run.run}"
+        raise click.UsageError(f"{text} is one generation, but this command takes a whole run; {fix}")
+    return run
+
+
+def run_argument(
+    *, takes_generation: bool = False, required: bool = True, older: Sequence[str] = (), metavar: str = ""
+) -> Option:
+    """Give a command its first argument, which it receives as ``run``. ``older`` are keys of ``OLDER_OPTIONS``."""
+    form = metavar or (FORM if takes_generation else RUN_FORM)
+    argument = click.argument(
+        "run", required=required, metavar=form if required else f"[{form}]", shell_complete=completion.configs
+    )
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(function)
+        def with_run(run: str | None, **given: Any) -> Any:
+            parts = {option: given.pop(option) for option in older}
+            return function(run=_merge(run, takes_generation=takes_generation, **parts), **given)
+
+        for option in older:
+            OLDER_OPTIONS[option](with_run)
+        return argument(with_run)
+
+    return decorate
+
+
+def _merge(
+    text: str | None,
+    *,
+    takes_generation: bool,
+    config: str | None = None,
+    name: str | None = None,
+    to: int | None = None,
+) -> RunName | None:
+    """Return the run that the argument and the older options name together. Raises click.UsageError."""
+    if text is None:
+        text = config
+    elif config is not None:
+        raise given_twice("run", text, f"--config {config}")
+    if text is None:
+        if name is not None:
+            raise click.UsageError(f"--name {name} lacks its game; write GAME:{name}")
+        return None
+    run = parse_run(text, takes_generation=takes_generation)
+    if name not in (None, UNNAMED):
+        if run.name is not None:
+            raise given_twice("run", text, f"--name {name}")
+        run = replace(run, name=name)
+    if to is not None:
+        if run.generation is not None:
+            raise given_twice("generation", text, f"--to {to}")
+        run = replace(run, generation=to)
+    return run
+
+
+def given_twice(what: str, run: object, other: str) -> click.UsageError:
+    return click.UsageError(f"{run} and {other} both name the {what}; give only one of them")
+
+
+def split_run(words: Sequence[str]) -> tuple[str | None, list[str]]:
+    """Return the run, if one stands before the KEY=VALUE arguments, and those arguments."""
+    if words and "=" not in words[0]:
+        return words[0], list(words[1:])
+    return None, list(words)
+
+
+def add_field(fields: dict[str, Any], key: str, value: str | None, run: object, what: str) -> None:
+    """Put a part of a run into a request, unless it is None. Raises click.UsageError if KEY=VALUE gave it too."""
+    if value is None:
+        return
+    if key in fields:
+        raise given_twice(what, run, f"{key}={fields[key]}")
+    fields[key] = value
+
+
+async def config_of(client: Client, run: RunName) -> str:
+    """Return the ``config`` for requests about a run. Raises ClientError if it lacks the generation that is named."""
+    if not run.generation:
+        return run.run
+    return (await Models(client).named(str(run)))["config"]
+
+
+async def model_of(client: Client, run: RunName) -> str:
+    """Return the model of a generation, or else the run's best one. Raises CommandFailed, ClientError."""
+    if run.generation is not None:
+        return (await Models(client).named(str(run)))["model"]
+    models = await Models(client).get(run.run)
+    if models["model"] is None:
+        others = models.get("experiments")
+        hint = f"try {', '.join(others[:5])}" if others else "see `ringraft model list`"
+        raise CommandFailed(ExitCode.NOT_FOUND, f"{models['config']} has no best model yet; {hint}")
+    return models["model"]
