@@ -107,7 +107,7 @@ campaign:
   training_cooldown_s: 600 # minimum time between two items of a training campaign. cluster-wide
   training_window: 64      # number of newest self-play items whose files a training item gets. cluster-wide
   listed_files_max: 1000000 # newest files of a dataset that voters list in memory, and that a window can reach; older ones are listed in files. cluster-wide
-  kept_states_max: 16      # most trainer's states kept for each variant or experiment, to roll back or fork to. cluster-wide
+  kept_states_max: 16      # most trainer's states kept for each run, to roll back or fork to. cluster-wide
   kept_states_per_doubling: 1  # states kept each time the distance from the newest training doubles. cluster-wide
   schedules_max: 1000      # schedules kept. cluster-wide
   populate_s: 60           # how often the leader updates weights and checks queue depth and stop rules

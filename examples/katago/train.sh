@@ -11,7 +11,7 @@ fi
 
 # train.py would ignore -model-kind, and go on with the network of its checkpoint.
 trained=$(cat "$state/network" 2>/dev/null || echo "$network")
-[ "$trained" = "$network" ] || { echo "this run trains $trained; start $network under a new name= with games_from=" >&2; exit 1; }
+[ "$trained" = "$network" ] || { echo "this run trains $trained; start $network as a new run with games_from=" >&2; exit 1; }
 echo "$network" >"$state/network"
 
 # A training is one epoch, as long as the new rows allow, because train.py sleeps for 5 seconds before each epoch.

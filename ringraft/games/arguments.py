@@ -46,10 +46,10 @@ BEST: Final = "best"
 TRAINING_NAME: Final = "(?:-|[A-Za-z0-9][A-Za-z0-9._-]*(?::[A-Za-z0-9][A-Za-z0-9._-]*)?)"
 GENERATION_NAME: Final = f"{TRAINING_NAME}@[0-9]{{1,9}}"
 """Patterns. Requests may name a model in this way, and ``api.server.model_names`` replaces that by its hash."""
-TRAINING: Final = String(256, 1, f"^{TRAINING_NAME}$", "an experiment's name, or - for the training without one")
-GENERATION: Final = String(256, 1, f"^{GENERATION_NAME}$", "a generation, as in baseline@40")
+TRAINING: Final = String(256, 1, f"^{TRAINING_NAME}$", "a run, as in hex8:baseline")
+GENERATION: Final = String(256, 1, f"^{GENERATION_NAME}$", "a generation, as in hex8:baseline@40")
 NAMED_MODEL: Final = String(
-    256, 1, f"^(?:[0-9a-f]{{64}}|{BEST}|{GENERATION_NAME})$", "a model: its whole SHA-256, NAME@GENERATION or best"
+    256, 1, f"^(?:[0-9a-f]{{64}}|{BEST}|{GENERATION_NAME})$", "a model: its whole SHA-256, GAME[:NAME]@N or best"
 )
 NAMED_AGENT: Final = String(
     256, 1, f"^(?:[A-Za-z0-9][A-Za-z0-9._-]*|{GENERATION_NAME})(?:@[1-9][0-9]{{0,5}})?$", "an agent or a model"

@@ -36,7 +36,7 @@ class Timers:
         if not heartbeat_s < suspect_s:
             raise ValueError(
                 f"membership.peer_timeout_s ({peer_timeout_s:g}) must exceed twice membership.heartbeat_s "
-                f"({heartbeat_s:g}): one lost heartbeat must not make a node suspect; raise it to "
+                f"({heartbeat_s:g}): one lost heartbeat must not make a node unresponsive; raise it to "
                 f"{5 * heartbeat_s:g} or more"
             )
         return cls(heartbeat_s, suspect_s, peer_timeout_s, max(startup_grace_s, peer_timeout_s))

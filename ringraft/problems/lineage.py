@@ -43,7 +43,7 @@ def _mixed(training: Training) -> Problem | None:
         return None
     earlier = [one for one in generations.kept(tables, key) if one <= found.after]
     if earlier:
-        fix = f"unless you wanted that: ringraft model rollback {key} --to {earlier[-1]}"
+        fix = f"unless you wanted that: ringraft model rollback {key}@{earlier[-1]}"
     else:
         fix = f"no earlier state is kept, so import one if you have it; see ringraft model list {key}"
     if found.trainer:
@@ -60,7 +60,7 @@ def _abandoned_best(training: Training) -> Problem | None:
         return None
     cause = f"a rollback has abandoned generation {number}, so the games that it plays may be excluded"
     if isinstance(generations.to_go_on_from(tables, key, number), Rejected):
-        fix = f"to leave it, run ringraft model promote {key} {key}@{generations.head(tables, key)}"
+        fix = f"to leave it, run ringraft model promote {key}@{generations.head(tables, key)}"
     else:
-        fix = f"to return to it, run ringraft model rollback {key} --to {number}"
+        fix = f"to return to it, run ringraft model rollback {key}@{number}"
     return training.problem("abandoned_best", WARNING, "plays with an abandoned model", cause, fix)

@@ -163,7 +163,7 @@ def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:
         limits.setdefault(one["node_id"], set()).add(f"{one['setting']} ({one['limit']})")
     for node_id, exceeded in sorted(limits.items()):
         cause = f"{node_id} is over {' and '.join(sorted(exceeded))}, so voters refuse what it sends beyond that"
-        fix = f"raise the setting on the voters if the work needs it, or run ringraft node distrust {node_id}"
+        fix = f"raise the setting on the voters if the work needs it, or run ringraft node ban {node_id}"
         notice = Notice("out_of_service", f"Worker {node_id} is over its quota")
         page = page_of("machines", node=node_id)
         yield Problem("worker_over_quota", node_id, WARNING, cause, fix, page, notice=notice)
@@ -181,8 +181,8 @@ def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Pr
     """Those that are up. The datasets go on listing the others."""
     for machine in machines if tables.distrusts else ():
         if machine.is_up and (one := tables.distrusts.get(machine.member.node_id.lower())) is not None:
-            cause = f"{one.node_id} is distrusted, so it gets no work, and its games and results do not count"
-            fix, page = f"stop it, or run ringraft node trust {one.node_id}", page_of("machines", node=one.node_id)
+            cause = f"{one.node_id} is banned, so it gets no work, and its games and results do not count"
+            fix, page = f"stop it, or run ringraft node unban {one.node_id}", page_of("machines", node=one.node_id)
             cause += f": {one.why}" if one.why else ""
             yield Problem("node_distrusted", one.node_id, INFO, cause, fix, page, one.wall_ms)
 

@@ -17,13 +17,12 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
     for name, one in tables.outliers.items():
         if one.since_wall_ms is not None and name not in tables.distrusts:
             cause = (
-                f"{one.node_id} is an outlier, so it gets no more matches, and its results since "
+                f"{one.node_id} is out of service for matches, because its results differ, and those since "
                 f"{rfc3339(one.since_wall_ms)} do not count: {one.cause}"
             )
-            fix = f"unless you trust it, take its self-play games out too with ringraft node distrust {one.node_id}"
-            notice = Notice(
-                "training", f"Worker {one.node_id} is an outlier", (f"worker_outlier:{name}:{one.wall_ms}",)
-            )
+            fix = f"to take its self-play games out too, run ringraft node ban {one.node_id}"
+            title = f"Worker {one.node_id} is out of service for matches"
+            notice = Notice("training", title, (f"worker_outlier:{name}:{one.wall_ms}",))
             page = page_of("machines", node=one.node_id)
             yield Problem("worker_outlier", one.node_id, ERROR, cause, fix, page, one.wall_ms, notice)
     aside = set_aside(tables)
@@ -31,6 +30,6 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
         if rival is not None and node_id not in aside and rival not in aside:
             first, second = sorted((node_id, rival))
             cause = f"{first} and {second} disagree, and no third worker tells which is right: {why}"
-            fix = "add a worker, or distrust the wrong one; see their results with ringraft elo history"
+            fix = "add a worker, or ban the wrong one; see their results with ringraft elo history"
             notice = Notice("training", f"Workers {first} and {second} disagree")
             yield Problem("workers_disagree", first, ERROR, cause, fix, page_of("machines", node=first), None, notice)

@@ -17,7 +17,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.lines import Verdicts
-from ringraft.training.history.loops import settings_of
+from ringraft.training.history.loops import run_or_id, settings_of
 from ringraft.training.ratings.decline import WARM_UP_GENERATIONS
 from ringraft.training.ratings.verdict import RECENT_MIN, State
 
@@ -57,7 +57,7 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return None if _is_being_handled(training) else _collapse(training, loop, _fall_text(fall), fall.strongest)
     if protection.stop_cause(loop) is StopCause.PLATEAU:
         cause = "its loop has paused itself, as on_plateau says"
-        fix = f"to try {RECENT_MIN} more generations, run ringraft loop resume {loop.loop_id}"
+        fix = f"to try {RECENT_MIN} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
         told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
         return training.problem(
             "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
@@ -118,18 +118,19 @@ def _way_back(training: Training, number: int) -> str:
     if not protection.can_go_back_to(tables, generation):
         return f"to choose a generation that still has its trainer's state, run ringraft model list {training.key}"
     if loop is None or loop.state == DONE or not recovery.is_possible(tables, loop, number):
-        return f"to go back, run ringraft model rollback {training.key} --to {number}"
-    return f"to go back with the settings and code of then, run ringraft loop recover {loop.loop_id} --to {number}"
+        return f"to go back, run ringraft model rollback {training.key}@{number}"
+    command = f"ringraft loop recover {run_or_id(tables, loop)}@{number}"
+    return f"to go back with the settings and code of then, run {command}"
 
 
 def _look(training: Training) -> str:
-    return f"to see its ratings, run ringraft elo progress --config {training.key}"
+    return f"to see its ratings, run ringraft elo progress {training.key}"
 
 
 def _way_out(training: Training) -> str:
     if training.loop is None:
         return _look(training)
-    return f"to stop paying for it, run ringraft loop pause {training.loop.loop_id}"
+    return f"to stop paying for it, run ringraft loop pause {run_or_id(training.tables, training.loop)}"
 
 
 def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
@@ -147,7 +148,7 @@ def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
     if protection.stop_cause(loop) is not StopCause.BUDGET:
         return None
     budget = math.ceil(BUDGET_FACTOR * safeguards.dollars_spent(training.tables, loop))
-    fix = f"to go on, run ringraft loop set {loop.loop_id} budget={budget}"
+    fix = f"to go on, run ringraft loop set {run_or_id(training.tables, loop)} budget={budget}"
     problem = training.problem("loop_budget_spent", WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)
     told = f"loop_budget_spent:{loop.loop_id}:{settings_of(loop).get('budget')}"
     return replace(problem, notice=Notice("budget", f"{training.key} has spent its budget", (told,)))

@@ -14,6 +14,7 @@ from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, li
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.games import game_name
 from ringraft.state.training.health import GamesUse, health_of
+from ringraft.training.history.loops import run_or_id
 
 ENDED_SHOWN_MS: Final = 86_400_000
 """The problems of a loop that finished or failed stay this long, so that its owner sees them the next morning."""
@@ -51,7 +52,7 @@ class Training:
     @property
     def game(self) -> str:
         """The dataset of its games, as the commands of ``ringraft dataset`` take it."""
-        return source_of(self.tables, self.key).replace(SEPARATOR, " --name ")
+        return source_of(self.tables, self.key)
 
     @property
     def version(self) -> int:
@@ -77,8 +78,8 @@ class Training:
         if self.loop is None:
             return f"create the training campaign anew with {CAMPAIGN_FLAGS[name]} {value}; see ringraft campaign list"
         if self.loop.has_ended:
-            return f"give the next loop {name}={value}; see ringraft loop status {self.loop.loop_id}"
-        return f"ringraft loop set {self.loop.loop_id} {name}={value}"
+            return f"give the next loop {name}={value}; see ringraft loop status {run_or_id(self.tables, self.loop)}"
+        return f"ringraft loop set {run_or_id(self.tables, self.loop)} {name}={value}"
 
 
 def trainings(tables: Tables) -> list[Training]:

@@ -20,6 +20,7 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
+from ringraft.training.history.loops import run_or_id
 
 SETTLE_S: Final = 5.0
 """A loop whose last attempts are running may still fail, and is then told of only once."""
@@ -37,7 +38,7 @@ def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
     for name, loop in tables.loops.items():
         if loop.state == FAILED and newest_ms[loop.key] <= loop.changed_wall_ms:
             cause = f"{name} failed: {loop.why}"
-            fix = f"remove the cause, and run ringraft loop resume {name}"
+            fix = f"remove the cause, and run ringraft loop resume {run_or_id(tables, loop)}"
             severity = ERROR if wall_ms - loop.changed_wall_ms < RECENT_MS else WARNING
             page = page_of("plan", "loop", name)
             yield Problem("loop_failed", name, severity, cause, fix, page, loop.changed_wall_ms)
@@ -50,7 +51,7 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         live = live_items(tables, name)
         due, title, keys = _due_shapes(tables, loop, live), f"Loop {name} ({loop.key}) is stuck", (f"stuck:{name}",)
         notice: Notice | None = Notice("loop_failed", title, keys, settings.stuck_s)
-        fix, since_ms = f"see ringraft loop status {name}", None
+        fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
         why = next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
         why = why_delayed(tables, loop) or why
         if held := min((shape[:2] for shape in due if is_quarantined(tables, shape)), default=None):

@@ -237,7 +237,7 @@ def end_copies(tables: Tables, log_ms: int) -> Iterator[EndCopy]:
     """End the copies whose workers are gone, and the beaten runs that are of no more use."""
     for _, copy in sorted(tables.copies.items()):
         if not is_alive(tables, copy, log_ms):
-            yield EndCopy(copy.work_id, copy.grant.token, "its worker went silent, was restarted or is distrusted")
+            yield EndCopy(copy.work_id, copy.grant.token, "its worker went silent, was restarted or is banned")
         elif copy.is_beaten:
             granted_ms = _time_to_finish_ms(tables, copy)
             if speeds.ran_ms(copy.grant, log_ms) >= granted_ms:

@@ -352,7 +352,7 @@ def _rates(raw: Any) -> dict[str, float]:
     rates: dict[str, float] = {}
     for name, value in _mapping(raw).items():
         if not isinstance(name, str) or name.count("/") != 1:
-            raise Fault(f"must be a map of TYPE/CONFIG to units per hour, and {name!r} is not TYPE/CONFIG")
+            raise Fault(f"must be a map of TYPE/VARIANT to units per hour, and {name!r} is not TYPE/VARIANT")
         try:
             rates[name] = typed(Annotated[float, Range(0, RATE_MAX)], value)
         except Fault as fault:

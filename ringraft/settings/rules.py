@@ -56,7 +56,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if member.peer_timeout_s <= 2 * member.heartbeat_s:
         yield (
             f"membership.peer_timeout_s ({member.peer_timeout_s:g}) must exceed 2 × membership.heartbeat_s "
-            f"({member.heartbeat_s:g}), so that one lost heartbeat does not mark a node as dead"
+            f"({member.heartbeat_s:g}), so that one lost heartbeat does not mark a node as down"
         )
     if http.request_timeout_s > http.request_timeout_max_s:
         yield (

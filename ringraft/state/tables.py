@@ -52,7 +52,7 @@ class Tables(NoticeTables, AnswersOfVersion8, PoolTables):
 
     def why_stays_drained(self, node_id: str) -> str | None:
         if node_id.lower() in self.distrusts:
-            return f"{node_id} is distrusted: run ringraft node trust {node_id}"
+            return f"{node_id} is banned: run ringraft node unban {node_id}"
         machine = self.machines.get(node_id.lower())
         if machine is None or machine.state not in LEAVING:
             return None

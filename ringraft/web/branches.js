@@ -60,7 +60,7 @@ export function exclusionsCard({ excluded, exclusions = [] }) {
       "Exclusions",
       [
         ["Games of", (one) => [selection(one), one.since && [" since ", timeAgo(one.since)]]],
-        ["Why", (one) => muted([one.is_distrust && "distrusted", one.why].filter(Boolean).join(": ")), "grow wide"],
+        ["Why", (one) => muted([one.is_distrust && "banned", one.why].filter(Boolean).join(": ")), "grow wide"],
         ["By", (one) => one.by, "wide"],
         ["When", (one) => timeAgo(one.at), "number"],
       ],
@@ -104,7 +104,7 @@ async function rollBack(config, to, title) {
   const undo =
     best === null || best === left
       ? `Nothing is deleted. A rollback to generation ${left} undoes it.`
-      : `Nothing is deleted. To undo it, run: ringraft model rollback ${config} --to ${left} --best ${best}`;
+      : `Nothing is deleted. To undo it, run: ringraft model rollback ${config}@${left} --best ${best}`;
   if (!(await confirm(`${title}?`, undo, "Roll back", form))) return null;
   await write(path, { to, keep_games: document.getElementById("keep-games")?.checked ?? false });
   return `${gameName(config)} goes on from generation ${to}.`;

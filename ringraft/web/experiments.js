@@ -43,7 +43,7 @@ export function comparisonCards(comparison) {
     h("span", swatch(one), label(one.name), one.elo !== null && !one.is_anchored && " (unanchored)");
   return [
     card(
-      "Experiments",
+      "Runs",
       { id: "experiments", aside: experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match") },
       names.length > 2 && picker(comparison),
       h("p", { id: "comparison" }, badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail),
@@ -70,7 +70,7 @@ function picker(comparison) {
   const link = (name) => hrefWith({ names: toggled(name).slice(-COMPARED_MAX).join(",") });
   return choices(
     "chips",
-    "Experiments to compare",
+    "Runs to compare",
     allNames(comparison).map((name) => [label(name), link(name), shown.includes(name)]),
   );
 }
@@ -180,7 +180,7 @@ function sideBySide(comparison, experiments, top) {
   const ranked = experiments.toSorted((a, b) => b.is_anchored - a.is_anchored || (b.elo ?? -1e9) - (a.elo ?? -1e9));
   const head = (one) => h("a.beside", { href: href(["training", one.config]) }, swatch(one), label(one.name));
   return table(
-    "Experiments side by side",
+    "Runs side by side",
     [["", ([name]) => name], ...ranked.map((one) => [head(one), ([, cell]) => cell(one)])],
     rows.filter(Boolean),
   );

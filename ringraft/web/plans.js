@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { count, hundredths, NONE, plural, record, shortHash, signed, words } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
-export const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
+const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
 const LISTED_MAX = 30;
 /** Listing costs the node several reads for each plan, so a list is reused for this long. */
 const LIST_KEPT_MS = 8000;
@@ -19,6 +19,13 @@ const finishedGauntlets = new Map();
 let listed = { plans: [], atMs: -Infinity };
 
 export const isRunning = (plan) => !["done", "failed", "cancelled"].includes(plan.state);
+
+/** The API calls every such plan a gauntlet. Only those that a user started have that word in their id. */
+export function kindName({ kind, id }) {
+  if (kind !== "gauntlet" || id.startsWith("gauntlet-")) return PLAN_KINDS[kind];
+  return id.startsWith("match-") ? "Match" : "Gate";
+}
+
 export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);
 
 /** A badge with the plan's state, or with the decision of a finished gauntlet. */

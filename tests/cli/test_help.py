@@ -1,6 +1,7 @@
 """Every ``--help``: whole summaries, an example that parses, and no slow imports."""
 
 import json
+import re
 import shlex
 import subprocess
 import sys
@@ -9,7 +10,7 @@ import click
 import pytest
 
 from ringraft.cli.cluster.node import voter, worker
-from ringraft.cli.main import COMMANDS, ringraft
+from ringraft.cli.main import COMMANDS, SECTIONS, ringraft
 from ringraft.cli.support import game_options
 from tests.cli.kit import all_commands
 
@@ -50,6 +51,19 @@ def test_a_group_gives_each_command_one_whole_line(name):
         parent, _, own = path.rpartition(" ")
         if parent == name:
             assert [own, command.help.splitlines()[0]] in lines
+
+
+RETIRED_WORDS = r"(?i)experiment|\bjudg(?!e_games)|evaluat|distrust|node trust|outlier|\bsuspect\b"
+RETIRED_FORMS = r"board_type|\bname=|--name|--config|CONFIG|--to (\d|N\b)|(?<![:\w])NAME@"
+TRAINING_GROUPS = {*SECTIONS["Training"], "campaign"} - {"game"}
+
+
+@pytest.mark.parametrize("name", VISIBLE)
+def test_help_has_no_retired_word_or_form(name):
+    text = " ".join(help_of(name).split())
+    assert not re.search(RETIRED_WORDS, text), "docs/reference/older-names.md has today's word"
+    if TRAINING_GROUPS.intersection(name.split()[1:2]):
+        assert not re.search(RETIRED_FORMS, text), "write the run as GAME[:NAME][@N]"
 
 
 def test_everyday_commands_come_first():

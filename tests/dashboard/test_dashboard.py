@@ -503,7 +503,7 @@ async def test_a_worker_that_is_out_of_service_shows_why_and_can_be_put_back(pag
         await page.go("#/machines")
         await page.shows("#node-bad", "bad is out of service")
         node.replica.machine.tables.paces["good"] = PaceRecord("good", (), late=(("hex5_2p", 0, 2),))
-        await page.shows("#node-good", "It is late")
+        await page.shows("#node-good", "It is slow")
         assert [one["node_id"] for one in await ok(ask.get("/peers")) if one.get("is_late")] == ["good"]
         del node.replica.machine.tables.paces["good"]
         await confirm(page, "#node-bad button", "bad takes work again.")

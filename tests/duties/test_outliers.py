@@ -74,7 +74,7 @@ async def leader(tmp_path):
 
 async def test_an_outlier_is_listed_and_leaves_the_ratings_until_it_is_trusted(leader):
     [problem] = await leader.watch(w1=6, w2=6, W3=4)
-    assert (problem.kind, problem.subject) == ("worker_outlier", "W3") and "ringraft node distrust W3" in problem.fix
+    assert (problem.kind, problem.subject) == ("worker_outlier", "W3") and "ringraft node ban W3" in problem.fix
     assert await leader.rated_games() == 240
     leader.queue.done(ops.DistrustNode("w3"))
     assert (await leader.watch(), await leader.rated_games()) == ([], 240)

@@ -117,7 +117,7 @@ def test_a_host_list_and_one_command_make_a_cluster_whose_secret_is_guarded_and_
     token = succeeds(machines.ringraft("token", "create", "join")).stdout.strip()
     with machines.operator_starts(sys.executable, "-m", "ringraft", "node", "--join-token", token) as joined:
         try:
-            eventually(lambda: machines.ringraft("node", "list").stdout.count("alive") == 5)
+            eventually(lambda: machines.ringraft("node", "list").stdout.split().count("up") == 5)
             succeeds(machines.fleet("check"))
         finally:
             joined.kill()

@@ -61,7 +61,7 @@ def test_a_fork_and_a_larger_network_go_on_from_another_run(toy, tmp_path):
     toy.until(big, lambda status: status["generation"] >= 2)
     toy.cli("loop", "cancel", big[5:11])
     assert trainings_of("big@2") == ["large 20", "large 30"]
-    promoted = json.loads(toy.cli("model", "promote", "toy:big", "big@1", "--json").stdout)
+    promoted = json.loads(toy.cli("model", "promote", "toy:big@1", "--json").stdout)
     assert toy.get("n1", f"/models/{promoted['config']}").ok()["generation"] == 1
 
     (tmp_path / "game" / "train.sh").write_text("exit 1")

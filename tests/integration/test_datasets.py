@@ -191,8 +191,8 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
     try:
         answer(toy, "node", "distrust", "w1", "--why", "garbage")
         toy.catch_up()
-        assert "distrusted: garbage" in cli(toy, "node", "list").stdout
-        eventually(lambda: "w1 is distrusted" in cli(toy, "status").stdout)
+        assert "banned: garbage" in cli(toy, "node", "list").stdout
+        eventually(lambda: "w1 is banned" in cli(toy, "status").stdout)
     finally:
         assert "packed_2p: included 2 games" in cli(toy, "node", "trust", "w1").stderr
 

@@ -39,8 +39,8 @@ def test_a_faulty_worker_is_set_aside_and_listed_and_every_voter_follows_its_dis
         lost = report["set_aside"]["w3"]
         assert (report["decision"], report["games"], list(report["set_aside"])) == ("better", 480, ["w3"])
         eventually(lambda: cluster.get("n1", "/problems?subject=w3").ok()["items"])
-        assert "ringraft node distrust w3" in " ".join(cluster.cli("status").stdout.split())
-        assert "outlier" in cluster.cli("elo", "workers").stdout and rated_games() == {480}
+        assert "ringraft node ban w3" in " ".join(cluster.cli("status").stdout.split())
+        assert "results differ" in cluster.cli("elo", "workers").stdout and rated_games() == {480}
         rows = cluster.get("n2", "/elo/history").ok()["items"]
         assert {(row["node"], row["is_set_aside"]) for row in rows} == {("w1", False), ("w2", False), ("w3", True)}
         assert f"ratings: included {lost} games" in cluster.cli("node", "trust", "w3").stderr

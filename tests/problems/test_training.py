@@ -175,7 +175,7 @@ def test_wasted_games_name_both_settings_and_either_ends_the_waste():
     run.generations(3, items=10)
     problem = run.problems["games_wasted"]
     assert "60%" in problem.cause and run.use["unused_games"] == 5 * 12
-    assert f"loop set {LOOP} window_games=40" in problem.fix and "lead_games=8" in problem.fix
+    assert f"loop set {KEY} window_games=40" in problem.fix and "lead_games=8" in problem.fix
     run.generations(1, items=4)
     assert run.problems == {}
 
@@ -203,7 +203,7 @@ def test_the_advice_on_worn_out_games_is_accepted_by_the_loop_and_wastes_none(pa
     run = Run(window_games=16, lead_games=lead_games)
     run.generations(9, passes=passes)
     fix = run.problems["games_worn_out"].fix
-    assert fix.endswith(f"loop set {LOOP} {ending}") if ending else "passes" in fix and "num_games" not in fix
+    assert fix.endswith(f"loop set {KEY} {ending}") if ending else "passes" in fix and "num_games" not in fix
 
 
 @given(st.lists(st.integers(2, 9), min_size=1, max_size=8), st.integers(1, 12))

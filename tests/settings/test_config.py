@@ -169,7 +169,7 @@ def test_an_invalid_file_causes_no_follow_up_errors(tmp_path: Path, text: str) -
         ({"node.roles": "worker"}, "name a voter with --join"),
         ({"worker.executors": "{play: {command: 'rm -rf x'}}"}, "no shell is used"),
         ({"worker.executors": "{play: {}}"}, "either command or entry_point"),
-        ({"scaling.target_rates": "{hex8_2p: 5}"}, "'hex8_2p' is not TYPE/CONFIG"),
+        ({"scaling.target_rates": "{hex8_2p: 5}"}, "'hex8_2p' is not TYPE/VARIANT"),
         (
             {"scaling.target_rates": "{selfplay/hex8_2p: -5}"},
             "entry selfplay/hex8_2p is -5, expected a number from 0 to",

@@ -52,7 +52,7 @@ def distrust_view(found: DistrustRecord) -> Distrust:
 async def change(call: Call) -> TrustChanged:
     """Distrust a worker, or trust it again."""
     if call.node.replica.machine.tables.version < ORIGINS_SINCE:
-        raise Problem("upgrading", "a worker can be distrusted once every voter runs this release: upgrade them first")
+        raise Problem("upgrading", "a worker can be banned once every voter runs this release: upgrade them first")
     await at_leader(call)
     verb, body, tables = VERBS[call.request.path.rpartition("/")[2]], call.body, call.node.replica.machine.tables
     op: DistrustNode | TrustNode = TrustNode(body["node_id"], call.principal.name)
@@ -139,8 +139,8 @@ def routes() -> list[Route]:
                      body_example={"node_id": "w1"}, doc=doc)  # fmt: skip
 
     return [
-        one("distrust", "Distrust a worker",
+        one("distrust", "Ban a worker",
             "It gets no more items, also after a restart. Its leases are released, its follow-ups are cancelled, its "
             "games are excluded in every dataset, and its results leave the ratings. A rented machine is given back."),
-        one("trust", "Trust a worker again", "It gets items again, and its games and results count again."),
+        one("trust", "Unban a worker", "It gets items again, and its games and results count again."),
     ]  # fmt: skip

@@ -136,7 +136,7 @@ WINDOW_FIELDS = {
     "window_games": Field(Integer(1, COUNT_MAX), "The window is the newest whole items that hold this many games."),
 }
 GAME_DATASET = Object(
-    {"name": Field(Nullable(ID), "The experiment. Default: none, which is the variant's own dataset."), **WINDOW_FIELDS}
+    {"name": Field(Nullable(ID), "The run's name. Default: the run without a name."), **WINDOW_FIELDS}
 )
 
 
@@ -228,7 +228,7 @@ def _claim(limits: Limits) -> Object:
             "games": Field(Nullable(GAMES), "Claim only these games. Default: those the node declared, or any."),
             "unit_s": Field(
                 Nullable(Map(TIMEOUT_S, PACES_MAX, NAME)),
-                "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
+                "This node's seconds per unit of work, such as a game, by `TYPE/VARIANT`. Default: as measured.",
             ),
             "held": Field(
                 Nullable(Array(ID, HELD_ITEMS_MAX)),

@@ -131,7 +131,7 @@ def _generation_name(tables: Tables, key: str, model: bytes) -> str:
     for other in sorted(tables.ancestries.keys() - {key}):
         if other.partition(SEPARATOR)[0] == variant and (number := generations.number_of(tables, other, model)):
             return f"{other}@{number}"
-    return "NAME@N"
+    return "GAME[:NAME]@N"
 
 
 def _has_state(tables: Tables, key: str) -> bool:

@@ -46,7 +46,7 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
         return found
     named = sorted(key for key in {*tables.lineages, *tables.configs} if key.endswith(SEPARATOR + name))
     if len(named) > 1:
-        raise UnknownModel(f"{name} is an experiment of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
+        raise UnknownModel(f"{name} is the name of runs of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
     return named[0] if named else None
 
 
@@ -59,7 +59,7 @@ def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, 
     number = named.generation or 0
     key = key_of(tables, named.run, variant)
     if key is None:
-        raise UnknownModel(f"{shown(text)} names no game or experiment with models; `ringraft model list` shows them")
+        raise UnknownModel(f"{shown(text)} names no run with models; `ringraft model list` shows them")
     found = generations.generation(tables, key, number)
     if found is None:
         raise UnknownModel(f"{shown(text)} is no generation of {key}: {generations.choices(tables, key)}")
@@ -118,7 +118,7 @@ def _takes_best(tables: Tables, variant: str, is_open: bool) -> bool:
 
 def _best(tables: Tables, key: str) -> str:
     if key not in tables.configs or not tables.configs[key].model:
-        raise UnknownModel(f"is {BEST}, but {key} has no best model; name a generation of an experiment as NAME@N")
+        raise UnknownModel(f"is {BEST}, but {key} has no best model; name a generation as GAME[:NAME]@N")
     return tables.configs[key].model.hex()
 
 
@@ -126,5 +126,5 @@ def refuse_best(tables: Tables, config: Mapping[str, Any], variant: str, faults:
     """For the config of items that are made again and again, in which ``best`` would stay the best model of today."""
     for field, found in _names(config):
         if found[1] == BEST and _takes_best(tables, variant, True):
-            fix = "leave it out for the default of each item, or name a generation as NAME@N"
+            fix = "leave it out for the default of each item, or name a generation as GAME[:NAME]@N"
             faults.append(Fault(f"{pointer}/{field}", f"is {BEST}, which would not follow promotions; {fix}"))

@@ -18,7 +18,7 @@ from ringraft.state.training.games import STAGE_TYPES, game_name
 
 VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
 NAMES_SHOWN = 10
-WHAT = "A game or a variant, and after a colon an experiment: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
+WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Mapping[str, object])
@@ -84,7 +84,7 @@ def scheduled_variant(tables: Tables, given: str) -> str:
     """The variant under which the items of ``given`` are scheduled. Raises Problem."""
     name, separator, _ = given.partition(SEPARATOR)
     if separator:
-        raise Problem("not_found", f"{given} is an experiment, but work is scheduled by variant; give {name}")
+        raise Problem("not_found", f"{given} is a named run, but work is scheduled by variant; give {name}")
     if not is_variant(tables, name):
         default = game_catalog.with_players(tables, {"board_type": name})[1]
         if default and any(variant == default for _, variant, *_ in (*tables.classes, *tables.faults)):
@@ -150,7 +150,7 @@ def _alternatives(tables: Tables, key: str) -> str:
     variant, _, experiment = key.partition(SEPARATOR)
     used = {*tables.configs, *tables.lineages, *tables.datasets}
     others = sorted(one for one in used if one.startswith(variant + SEPARATOR))
-    hint = "; its game has no experiments" if experiment else ""
+    hint = "; its game has no named runs" if experiment else ""
     if others:
-        hint = f"; its game has the experiments {', '.join(others[:NAMES_SHOWN])}"
-    return hint + ("; leave out the name for the training that has none" if variant in used else "")
+        hint = f"; its game has the runs {', '.join(others[:NAMES_SHOWN])}"
+    return hint + ("; leave out the name for the run that has none" if variant in used else "")

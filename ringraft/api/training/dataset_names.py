@@ -21,7 +21,7 @@ def key_of(call: Call) -> str:
     name, separator, experiment = given.partition(SEPARATOR)
     if separator and not _is_id(experiment):
         rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
-        raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of an experiment: {rule}")
+        raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of a run: {rule}")
     if given in tables.datasets:
         return given
     key = variants.resolved(tables, given)
@@ -45,6 +45,6 @@ def dataset_of(call: Call) -> DatasetRecord:
     variant, _, experiment = key.partition(SEPARATOR)
     if experiment and key not in tables.datasets:
         known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
-        hint = f"its experiments are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
+        hint = f"its named runs are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
         raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
     return tables.datasets.get(key) or DatasetRecord(key, 0)

@@ -285,7 +285,7 @@ def routes() -> list[Route]:
               doc="A training item has `first`, `end` and `born` under `game_dataset.window`. Only a null `next` "
                   "ends the list. An origin that is unknown is null."),
         Route("GET", "/datasets/{dataset}/states", states, (Role.READER,), "List the files of trainers' states",
-              "training", answers=[Answer(200, "Those of the variant and all of its experiments.", StatesInUse)],
+              "training", answers=[Answer(200, "Those of all the variant's runs.", StatesInUse)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               doc="A node deletes any other file that a training with a lower `token` added to this dataset's state."),
         Route("POST", "/datasets/{dataset}/import", change, (Role.SUBMITTER,), "Import games", "training",

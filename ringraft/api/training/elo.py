@@ -121,7 +121,7 @@ def _selected(call: Call) -> tuple[str | None, str]:
         raise problem_from_faults([Fault("?config", problem.detail)]) from None
     variant, _, experiment = key.partition(SEPARATOR)
     if experiment and not variants.is_used(tables, key):
-        raise problem_from_faults([Fault("?config", f"there is no experiment {key}; see `ringraft model list`")])
+        raise problem_from_faults([Fault("?config", f"there is no run {key}; see `ringraft model list`")])
     return variant, experiment
 
 
@@ -369,7 +369,7 @@ def routes() -> list[Route]:
                   "the width of the 95 % interval. A rating `is_provisional` if it rests on games that decided a "
                   "promotion. Unless it `is_anchored`, it is relative to its group, whose mean is 1500. `digest` "
                   "identifies the results used. `first_at` is the end of an agent's first rated game. `experiment` "
-                  "and `generation` say where a model was trained. An experiment as `config` selects its models and "
+                  "and `generation` say where a model was trained. A named run as `config` selects its models and "
                   "the named agents, with their ranks in the variant.",
               answers=[Answer(200, "A page, strongest first within each variant.", Leaderboard)],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),

@@ -280,5 +280,5 @@ def routes() -> list[Route]:
             "whole item. Each training that is granted from then on gets older games in their place."),
         one("include", "Undo an exclusion",
             "It removes the exclusions that have every given condition, and takes `generations` out of their ranges. "
-            "Games that another exclusion or a distrust covers stay excluded."),
+            "Games that another exclusion or a ban covers stay excluded."),
     ]  # fmt: skip

@@ -48,23 +48,23 @@ async def compare(call: Call) -> Experiments:
 
 def routes() -> list[Route]:
     return [
-        Route("GET", "/training/experiments", compare, (Role.READER,), "Compare the experiments of a game", "training",
+        Route("GET", "/training/experiments", compare, (Role.READER,), "Compare the runs of a game", "training",
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
               doc="`elo` is the rating of `rated_generation`: the best model, or until that has rating games the "
                   "newest older one that has. `error` is half of its 95 % interval, and `difference` is its Elo over "
                   "`top`, the highest rated one, or null if the two are not comparable. `curve` has at most "
                   f"{comparison.POINTS_MAX} models with rating games, and what it took to get each; "
                   "`error_to_top` is the error of a model's difference from that of `top`. `hours` is the time in "
-                  "which the experiment had an item on a machine. "
+                  "which the run had an item on a machine. "
                   "`dollars` is null if none had `node.cost_per_hour`, and "
                   "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
-                  "loop, and `differences` names those that differ. `others` are the experiments left out. "
+                  "loop, and `differences` names those that differ. `others` are the runs left out. "
                   "The verdict has a `warning` if `params` differ that the game's matches may use. "
                   + AGE_DOC,
               query={"config": Field(NAME, "A game or a variant.", required=True),
                      "names": Field(Array(setups.EXPERIMENT, EXPERIMENTS_MAX),
                                     f"{setups.WHAT} Default: the {EXPERIMENTS_MAX} most recently active.",
                                     refers=True)},
-              answers=[Answer(200, "The experiments, sorted by name.", Experiments)]),
+              answers=[Answer(200, "The runs, sorted by name.", Experiments)]),
         *matches.routes(),
     ]  # fmt: skip

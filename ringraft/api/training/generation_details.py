@@ -141,9 +141,9 @@ def routes() -> list[Route]:
             problems=("not_found", "conflict", "rate_limited"),
             consistency=Consistency.LINEARIZABLE,
             query={
-                "first": Field(GENERATION, "`NAME@N`, `GAME@N` or `GAME:NAME@N`.", required=True),
+                "first": Field(GENERATION, "A generation, as `GAME[:NAME]@N`.", required=True),
                 "second": Field(GENERATION, "Another generation of the same game.", required=True),
-                "config": Field(NAME, "The game or variant whose experiment `NAME` is. Default: any."),
+                "config": Field(NAME, "The game or variant, if only a run's name is given. Default: any."),
             },
         ),
     ]

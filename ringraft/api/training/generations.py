@@ -108,8 +108,7 @@ async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequen
     kept = await exclusions.kept_by_version(tables, dataset, rules, withdrawn, first)
     return [
         f"trainings can still get the {games:,} games of version {version} of the code, which was replaced; if its "
-        f"self-play was wrong, run ringraft dataset exclude {dataset.key.replace(SEPARATOR, ' --name ')} "
-        f"--version {version}"
+        f"self-play was wrong, run ringraft dataset exclude {dataset.key} --version {version}"
         for version, games in sorted(kept.items())
     ]
 
@@ -129,7 +128,7 @@ def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRec
         if one.number in scores:
             return f"the gate rejected generation {one.number}, which scored {scores[one.number]:.0%}"
         is_known = one.model in were_best or not one.work_id
-        return "" if is_known else f"the gate rejected generation {one.number}, or has not judged it"
+        return "" if is_known else f"the gate rejected generation {one.number}, or has not decided on it"
 
     found = []
     if best is not target and (why := fault(target)):

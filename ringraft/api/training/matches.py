@@ -56,7 +56,7 @@ class Matches(plans.Plans):
         sides, agents, configs = [], [], []
         for key, line in zip(keys, await lines_of(call.node, variant, keys), strict=True):
             if line.best is None:
-                raise Problem("conflict", f"{key} has no best model yet; wait until its first one is judged")
+                raise Problem("conflict", f"{key} has no best model yet; wait until its first one has passed its gate")
             sides.append({"name": name_of(key), "generation": line.generations.get(line.best)})
             agents.append(line.best if line.simulations is None else f"{line.best}@{line.simulations}")
             configs.append((await setups.config_of(call, key, line))[1])
@@ -93,7 +93,7 @@ MATCHES: Final = Matches()
 def routes() -> list[Route]:
     return [
         Route("POST", "/training/match", MATCHES.start, (Role.SUBMITTER,),
-              "Start a match between two experiments' best models", "training", writes=True, body=BODY,
+              "Start a match between two runs' best models", "training", writes=True, body=BODY,
               problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited"),
               body_example={"config": "hex8", "names": ["baseline", "wide"]},
               doc="`/training/experiments` lists it under `matches`, and `/gauntlet/status` takes its id.",

@@ -28,7 +28,7 @@ CHOICE = Object(
         "config": Field(NAME, variants.WHAT, required=True),
         "model": Field(
             Nullable(NAMED_MODEL),
-            "The SHA-256 of the model file, or `NAME@N`; null clears the promoted model.",
+            "The SHA-256 of the model file, or `GAME[:NAME]@N`; null clears the promoted model.",
             required=True,
             refers=True,
             always_valid=Nullable(CONTENT),
@@ -134,13 +134,13 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
 def routes() -> list[Route]:
     named = {"config": Field(NAME, variants.WHAT)}
     return [
-        Route("GET", "/models", models, (Role.READER,), "List the best model of each variant", "training",
+        Route("GET", "/models", models, (Role.READER,), "List the best model of each run", "training",
               answers=[Answer(200, "Sorted by variant.", Items[Models])], consistency=Consistency.STALE,
               query={"holders": Field(Boolean(), "False leaves `nodes` empty. Default: true.")},
-              doc="A model is promoted when it beats the previous one in a gauntlet with `promote`, such as those "
-                  "that follow a campaign's trainings. The promotion is in the log entry that ends the gauntlet. "
+              doc="A model is promoted when it beats the previous one in a gate, or in a gauntlet with `promote`. "
+                  "The promotion is in the log entry that ends it. "
                   "`nodes` lists the nodes that report having the model file."),
-        Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a variant", "training",
+        Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a run", "training",
               answers=[Answer(200, "`model` is null until a model is promoted.", Models)],
               problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
               doc="`trained` lists the newest models and `files` the newest game files, both with the newest last. "

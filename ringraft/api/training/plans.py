@@ -70,7 +70,7 @@ STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 NEEDS = {
-    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings of this run."),
+    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings."),
     "stage_requirements": Field(
         Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
         "Requirements per stage, such as training. They override `requirements`, and both override the game's own.",
@@ -173,7 +173,7 @@ class Plans:
         for needs in self._shapes(call, config):
             if (why := unsatisfiable_because(tables, needs)) is not None:
                 waiting.setdefault(why, []).append(needs[0])
-        found = [f"this run's {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]
 
@@ -198,7 +198,7 @@ class Plans:
             found = {one["work_id"]: one for one in own if one["work_id"].startswith(start)}
         if len(found) > 1:
             ids = ", ".join(sorted(found)[:IDS_SHOWN])
-            raise Problem("not_found", f"{given} stands for {len(found)} runs; give a whole id: {ids}")
+            raise Problem("not_found", f"{given} stands for {len(found)} ids; give a whole id: {ids}")
         if not found:
             raise Problem("not_found", f"there is no {self._kind.name} {given}")
         return found.popitem()[1]
@@ -297,9 +297,9 @@ KINDS = (
     ),
 )  # fmt: skip
 SUMMARIES = {
-    "gauntlet": ("Evaluate a candidate against baselines", "Get a gauntlet's results"),
+    "gauntlet": ("Test a candidate against opponents", "Get a gauntlet's results"),
     "cmaes": ("Tune a vector of weights with CMA-ES", "Get the progress of a CMA-ES search"),
-    "loop": ("Run generations of self-play, training, evaluation and promotion", "Get a loop's progress"),
+    "loop": ("Run generations of self-play, training and a gate", "Get a loop's progress"),
     "tournament": ("Start a tournament between agents", "Get a tournament's standings"),
 }
 ANSWERS: Mapping[str, tuple[Any, Any]] = {
@@ -326,15 +326,15 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: F
     starts, reads = SUMMARIES[kind.name]
     limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
     return [
-        Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} runs", "training",
-              answers=[Answer(200, "Newest first; within a page, unfinished runs come first.", page)],
+        Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} plans", "training",
+              answers=[Answer(200, "Newest first; within a page, unfinished ones come first.", page)],
               problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
         Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
-              answers=[Answer(200, "The run was started.", PlanStarted)],
+              answers=[Answer(200, "It was started.", PlanStarted)],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "conflict", *problems), body=kind.body,
               body_example=EXAMPLES[kind.name], writes=True),
         Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
-              answers=[Answer(200, "The run's latest progress report, updated with the items finished since.", status)],
+              answers=[Answer(200, "Its latest progress report, updated with the items finished since.", status)],
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
               query={"id": named}),
     ]  # fmt: skip

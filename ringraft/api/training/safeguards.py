@@ -66,7 +66,7 @@ def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
         raise Problem("not_found", f"there is no loop {loop_id} that can be changed")
     number = call.body.get("to") or next(iter(protection.strongest_of(tables, loop.key)), None)
     if number is None:
-        raise Problem("conflict", f"no model of {loop.key} is rated yet: name a generation with --to")
+        raise Problem("conflict", f"no model of {loop.key} is rated yet: name a generation as {loop.key}@N")
     op = recovery.plan(tables, loop, number, call.principal.name)
     if isinstance(op, Rejected):
         raise Problem(op.code, op.detail, members=op.members)

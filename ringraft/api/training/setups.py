@@ -13,12 +13,12 @@ from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, joined
-from ringraft.training.history.experiments import NAMES_SHOWN, UNNAMED, keys_of, name_of, newest_loop
+from ringraft.training.history.experiments import NAMES_SHOWN, UNNAMED, keys_of, newest_loop
 from ringraft.training.history.lines import Line
 from ringraft.training.history.loops import settings_of
 
-EXPERIMENT: Final = String(ID_CHARS_MAX, 1, what="an experiment's name")
-WHAT: Final = f"Names of experiments; `{UNNAMED}` is the training without a name."
+EXPERIMENT: Final = String(ID_CHARS_MAX, 1, what="a run's name")
+WHAT: Final = f"Names of runs; `{UNNAMED}` is the run without a name."
 
 
 def variant_of(tables: Tables, given: str) -> str:
@@ -30,9 +30,9 @@ def key_of_name(tables: Tables, variant: str, name: str) -> str:
     """Raises Problem if the variant has no such experiment."""
     key, known = joined(variant, "" if name == UNNAMED else name), keys_of(tables, variant)
     if key not in known:
-        names = ", ".join(map(name_of, known[:NAMES_SHOWN]))
-        hint = f"its experiments are {names}" if known else "start one with `ringraft loop start name=NAME`"
-        raise Problem("not_found", f"{variant} has no experiment {shown(name)}; {hint}")
+        names = ", ".join(known[:NAMES_SHOWN])
+        hint = f"its runs are {names}" if known else "start one with `ringraft loop start`"
+        raise Problem("not_found", f"{variant} has no run {shown(name)}; {hint}")
     return key
 
 

@@ -102,7 +102,7 @@ def _body(limits: Limits) -> Object:
                                   "Attempts per item before it is replaced. Default: 3."),
             "timeout_s": Field(Nullable(TIMEOUT_S), "Maximum run time of one attempt."),
             "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
-            "experiment": Field(Nullable(ID), "The experiment whose games and models the items use and add to."),
+            "experiment": Field(Nullable(ID), "The name of the run whose games and models the items use and add to."),
             "stop": Field(Nullable(stop), "Rules that end the campaign before its target.", refers=True),
             "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: as configured.",
                               refers=True),
@@ -220,7 +220,7 @@ def _unit_field(
     """The config field that gives an item's amount of work (empty if none), and the executor's maximum for it."""
     if work_type == RUN_TYPE:
         if unit is not None or item_units not in (None, 1):
-            faults.append(Fault("/unit", "each run of a command counts as one unit; leave out unit and item_units"))
+            faults.append(Fault("/unit", "each item of a command counts as one unit; leave out unit and item_units"))
         return "", None
     known = catalog.FUNCTIONS.get(work_type)
     if known is None or work_type == TRAINING:
@@ -255,10 +255,10 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         for work_type in ("evaluation",) if tables.version >= CONTROLLER_SINCE else ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
-            found.append(why and f"the trained models cannot be evaluated, because {work_type} items cannot run: {why}")
+            found.append(why and f"the trained models get no gate, because {work_type} items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and "match" not in game.stages:
-            found.append(f"the trained models cannot be evaluated: game {game.name} has no match stage")
+            found.append(f"the trained models get no gate: game {game.name} has no match stage")
     return [warning for warning in found if warning]
 
 

@@ -49,7 +49,7 @@ def _item_object(limits: Limits) -> Object:
     whole = item_object(limits, is_open=False)
     fields = {name: field for name, field in whole.fields.items() if name != "work_id"}
     return replace(
-        whole, fields=fields, refused={**whole.refused, "work_id": "is generated for each run; leave it out"}
+        whole, fields=fields, refused={**whole.refused, "work_id": "is generated for each item; leave it out"}
     )
 
 
@@ -73,10 +73,10 @@ class Schedules:
                 ),
                 "overlap": Field(
                     Nullable(Choice(OVERLAPS)),
-                    "The action if a run is due while the previous run is unfinished. Default: skip.",
+                    "The action if an item is due while the previous one is unfinished. Default: skip.",
                 ),
                 "catch_up_s": Field(
-                    Nullable(Number(0, span_s)), "Seconds for which a missed run may still start. Default: 0."
+                    Nullable(Number(0, span_s)), "Seconds for which a missed item may still start. Default: 0."
                 ),
                 "item": Field(_item_object(submission.limits), "The item to add.", required=True),
             },
@@ -197,7 +197,7 @@ def routes(submission: Submission) -> list[Route]:
               body=served.body, body_example={"schedule_id": "nightly", "every_s": 86400,
                                               "item": {"work_type": "sync"}}, writes=True,
               doc="Each scheduled time fires once, even across leader changes. A time that is skipped by a daylight "
-                  "saving change fires right after the change. `catch_up_s` sets how late a missed run may still "
+                  "saving change fires right after the change. `catch_up_s` sets how late a missed item may still "
                   "start."),
         Route("GET", "/schedules", schedules, (Role.READER,), "List schedules", "work",
               answers=[Answer(200, "A page, sorted by id.", Page[Schedule])],

@@ -68,6 +68,12 @@ def _ranges(numbers: list[int]) -> str:
     return ", ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
 
 
+def _rollback(models: Answer) -> str:
+    """The answer has the command in its older form, which the programs of every release can run."""
+    generation = models["rollback"].rpartition(" ")[2]
+    return f"ringraft model rollback {models['dataset']}@{generation}"
+
+
 def _distrusted(done: Answer) -> list[str]:
     would = done["dry_run"]
     be, were = ("would be", "would be") if would else ("is", "was" if done["released"] == 1 else "were")
@@ -83,7 +89,7 @@ def _distrusted(done: Answer) -> list[str]:
         what = "were trained on its games or on it, or descend from such a model"
         found.append(f"{one['dataset']}: the models of generation {_ranges(one['generations'])} {what}{own}")
         anew = "no earlier generation can be gone back to; to be rid of them, start a loop under a new name"
-        found.append(f"  to remove them: {one['rollback']}" if one["rollback"] else f"  {anew}")
+        found.append(f"  to remove them: {_rollback(one)}" if one["rollback"] else f"  {anew}")
     if machine := done["machine"]:
         host = f", and its host {machine['host']} avoided" if machine["host"] else ""
         found.append(f"its machine {be} given back by pool {machine['pool']}{host}")

@@ -75,7 +75,7 @@ async def remove(target: Target, node_id: str, force: bool) -> None:
     """Remove a voter or learner.
 
     Waits until the voters that stay have its finished items, ratings, output and files. Then the node's process exits.
-    A leader transfers leadership first. A dead voter can be removed, but the last voter cannot.
+    A leader transfers leadership first. A voter that is down can be removed, but the last voter cannot.
 
     \b
     Examples:

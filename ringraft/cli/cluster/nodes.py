@@ -9,6 +9,7 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import format_duration, plural, render
+from ringraft.cli.support.reasons import NODE_STATES
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.client.admin import Admin
@@ -23,9 +24,9 @@ def _out_of_service(peer: dict[str, Any]) -> str | None:
     """The work types come first, because the table cuts the reasons short."""
     rows = peer.get("out_of_service") or ()
     if distrust := peer.get("distrusted"):
-        return ": ".join(filter(None, ("distrusted", distrust["why"])))
+        return ": ".join(filter(None, ("banned", distrust["why"])))
     if peer.get("is_late") and not rows:
-        return "late: faster workers finish its items first"
+        return "slow: faster workers finish its items first"
     types = ", ".join(row["work_type"] + (" (on trial)" if row["is_on_trial"] else "") for row in rows)
     return f"{types}: {'; '.join(row['reason'] for row in rows)}" if rows else None
 
@@ -33,7 +34,8 @@ def _out_of_service(peer: dict[str, Any]) -> str | None:
 commands = Commands(Nodes)
 list_nodes = commands.read(
     "list", Nodes.all, "List all known nodes.",
-    Rows("", {"NODE": "node_id", "STATE": "state", "ROLES": lambda row: ",".join(row["roles"]),
+    Rows("", {"NODE": "node_id", "STATE": lambda row: NODE_STATES[row["state"]],
+              "ROLES": lambda row: ",".join(row["roles"]),
               "SEEN#": lambda row: format_duration(row["last_seen_s"]), "?VIA": "reachable_via", "DRAINED": "drained",
               "OUT OF SERVICE~": _out_of_service,
               "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",

@@ -12,6 +12,7 @@ from rich.text import Text
 
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
+from ringraft.cli.support.reasons import NODE_STATES
 from ringraft.cli.support.tables import Table
 from ringraft.problems.problem import some_of_each_kind
 from ringraft.state.queue.decide.item import shortened
@@ -27,7 +28,6 @@ NAMES_SHOWN = 3
 CHECKS_SHOWN = ("archive", "links", "loops", "load", "limits")
 """The checks of each voter's ``/health`` that may explain why there is no quorum."""
 
-WORKER_STATES = ("alive", "suspect", "dead", "left")
 STYLES = {"error": "red", "warning": "yellow", "info": "dim"}
 
 Answer = Mapping[str, Any]
@@ -44,7 +44,7 @@ def health(seen: Answer) -> Iterator[Text]:
     cluster, problems = seen["status"], seen["problems"]
     shown = some_of_each_kind(problems, [one["kind"] for one in problems], PROBLEMS_SHOWN)
     hidden, votes = seen["problems_total"] - len(shown), len(cluster["voters"])
-    alive = f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
+    alive = f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} up"
     if not cluster["has_quorum"]:
         failed = [one for one in seen.get("failed_checks", ()) if one["name"] in CHECKS_SHOWN]
         cause = "".join(f"; {one['node_id']}: {clip(one['detail'], CAUSE_CHARS_MAX)}" for one in failed[:1])
@@ -129,8 +129,9 @@ def workers_by_state(seen: Answer) -> Iterator[tuple[Any, ...]]:
     out = {one["node_id"] for one in _out_of_service(seen)}
     for peer in seen["peers"]:
         if "worker" in peer["roles"]:
-            of_state.setdefault("out of service" if peer["node_id"] in out else peer["state"], []).append(peer)
-    for state in (name for name in (*WORKER_STATES, "out of service") if name in of_state):
+            state = "out of service" if peer["node_id"] in out else NODE_STATES[peer["state"]]
+            of_state.setdefault(state, []).append(peer)
+    for state in (name for name in (*NODE_STATES.values(), "out of service") if name in of_state):
         peers = of_state[state]
         gpus = Counter(str(gpu["name"]) for peer in peers for gpu in peer.get("gpus") or ())
         models = names([f"{count}×{name}" for name, count in gpus.most_common()], 2) if gpus else None

@@ -104,7 +104,7 @@ class LoopReport:
             ("game files counted twice", str(self.files.twice)),
             ("models lost", f"{self.models.lost} of {self.models.made}"),
             ("models counted twice", str(self.models.twice)),
-            ("evaluation games rated", f"{self.rated} of {self.judged}"),
+            ("match games rated", f"{self.rated} of {self.judged}"),
         ]
         if final is not None:
             score = final["score"]

@@ -30,7 +30,7 @@ ITEM_ROWS_MAX = 3
 """The most rows of one kind that name an item each. More become one row."""
 WITHOUT_A_COPY = {
     "bundle": "add the game again: ringraft game add DIR",
-    "best_model": "choose another best model: ringraft model promote VARIANT SHA256|none",
+    "best_model": "choose another best model: ringraft model promote GAME[:NAME] SHA256|none",
     "state": "go back with ringraft model rollback, or give the trainer a new state with ringraft dataset import GAME "
     "--state DIR; then forget the lost one: ringraft data unpin SHA256",
     "model": "forget an earlier model: ringraft data unpin SHA256",

@@ -42,6 +42,9 @@ WORKER_STATES = {
 }
 """The temporary reasons why a suitable worker would not get an item."""
 
+NODE_STATES = {"alive": "up", "suspect": "unresponsive", "dead": "down", "left": "left"}
+"""The word for each ``state`` of a node."""
+
 WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
 SEND_HEADER = "send the cluster secret or a token as Authorization: Bearer …"

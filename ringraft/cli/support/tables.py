@@ -49,10 +49,10 @@ TEXT_WIDTH_MIN = 20
 EXIT_PREFIX = re.compile(r"^(?:.{0,60}? failed with )?exit code \d+: ")
 """Matches the "exit code N: " prefix of a failed program's error. A shortened cell drops it to show the cause."""
 STATE_COLOURS = {
-    **dict.fromkeys(("COMPLETED", "alive", "ok", "leader"), "green"),
+    **dict.fromkeys(("COMPLETED", "alive", "up", "ok", "leader"), "green"),
     **dict.fromkeys(("RUNNING", "ASSIGNED", "ACTIVE"), "cyan"),
-    **dict.fromkeys(("BLOCKED", "PAUSED", "HELD", "suspect"), "yellow"),
-    **dict.fromkeys(("FAILED", "failed", "dead", "killed"), "red"),
+    **dict.fromkeys(("BLOCKED", "PAUSED", "HELD", "suspect", "unresponsive"), "yellow"),
+    **dict.fromkeys(("FAILED", "failed", "dead", "down", "killed"), "red"),
 }
 
 

@@ -56,7 +56,7 @@ async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
     config = None if run is None else run.run
     page = await ratings.history(config, limit=limit)
     results = page["items"]
-    while page["next_cursor"] and len(results) < limit:
+    while page.get("next_cursor") and len(results) < limit:
         page = await ratings.history(config, limit=limit - len(results), cursor=page["next_cursor"])
         results += page["items"]
     return {**page, "items": results}

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 EXAMPLE_RUN = "hex8:big"
 PROMOTED = {"promoted": True, "rejected": False}
 """The outcomes that the table shows as yes and no."""
-ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
+ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "gate"}
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
@@ -215,7 +215,7 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"  ringraft model download {best}")
     if report.get("failed_item"):
         lines.append(f"See why: ringraft work logs {report['failed_item']}")
-        lines.append(f"After the fix: ringraft loop resume {report['id']}")
+        lines.append(f"After the fix: ringraft loop resume {report.get('config') or report['id']}")
         if best and not history and ".play." in report["failed_item"]:
             lines.append("If the game cannot load that model, start a loop with model=null to replace it.")
     return lines

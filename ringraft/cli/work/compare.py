@@ -36,7 +36,7 @@ SORT = click.option(
     "--sort",
     metavar="[-]FIELD",
     help="Lowest first, or with - highest first. min.NAME and max.NAME are a metric's lowest and highest value. "
-    "Default: the best first, judged by names.",
+    "Default: the best first, going by names.",
 )
 
 

@@ -332,7 +332,7 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
     if order.games is not None and not tally.open and tally.fresh < order.games:
         return f"it waits for {order.games - tally.fresh} more games of {source_of(tables, key_of(order))}"
     if order.games is not None and not tally.open and _cycle_of(tables, order, tally).waits_for_gate:
-        return "it waits until the newest model is judged"
+        return "it waits for the newest model's gate"
     if not tally.open and (holder := state_holder(tables, shape_of(tables, order))) is not None:
         return f"it waits for the trainer's state, which {holder} has"
     return ""

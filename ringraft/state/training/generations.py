@@ -94,7 +94,7 @@ def choices(tables: TrainingTables, key: str) -> str:
     if known := numbers(tables, key):
         return f"its generations are {known[0]} to {known[-1]}"
     named = sorted(one for one in tables.indexes.generations if one.startswith(f"{key}:"))[:EXPERIMENTS_SHOWN]
-    return "it has no models yet" + (f"; name an experiment that has some: {', '.join(named)}" if named else "")
+    return "it has no models yet" + (f"; name a run that has some: {', '.join(named)}" if named else "")
 
 
 def to_go_on_from(tables: TrainingTables, key: str, number: int) -> GenerationRecord | Rejected:

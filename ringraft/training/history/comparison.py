@@ -105,7 +105,7 @@ def _verdict(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> Ex
     early: ExperimentsVerdict = {
         "state": "too_early",
         "answer": "Too early",
-        "detail": "Fewer than two experiments have a model with rating games.",
+        "detail": "Fewer than two runs have a model with rating games.",
         "top": rated[0][0]["name"] if rated else None,
         "warning": None,
     }

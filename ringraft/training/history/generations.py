@@ -55,4 +55,4 @@ def branches_view(tables: Tables, key: str) -> Branches:
 
 def rollback_line(key: str, generation: int | str) -> str:
     """The command, quoted for a message."""
-    return f"'ringraft model rollback {key} --to {generation}'"
+    return f"'ringraft model rollback {key}@{generation}'"

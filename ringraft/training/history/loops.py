@@ -24,6 +24,20 @@ from ringraft.training.planners import loop
 from ringraft.training.planners.rounds.reports import report_running
 
 
+def run_or_id(tables: Tables, record: LoopRecord) -> str:
+    """Name a loop in a command: by its run, or by its id if the run could stand for another loop."""
+    for other in tables.loops.values():
+        if other.loop_id == record.loop_id or other.class_key != record.class_key:
+            continue
+        if other.key == record.key:
+            is_rival = not other.has_ended or (record.has_ended and other.created_wall_ms >= record.created_wall_ms)
+        else:
+            is_rival = not other.has_ended and record.has_ended and not record.experiment
+        if is_rival:
+            return record.loop_id
+    return record.key
+
+
 def settings_of(record: LoopRecord) -> Json:
     return loop.changed(unpacked_map(record.settings), unpacked_map(record.changes))
 

@@ -66,7 +66,7 @@ def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup) -> Json:
     try:
         report = reporter(waiting["work_id"], waiting["config"], done)
     except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
-        report = {"state": "running", "why": f"the finished items cannot be evaluated: {fault!r}"}
+        report = {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
     return report | {"items": dict(counts)}
 
 

@@ -60,7 +60,7 @@ BODY: Final = Object(
         "params": PARAMS,
         "candidate": Field(
             NAMED_AGENT,
-            "The candidate: a model's SHA-256, NAME@N, best, or an agent.",
+            "The candidate: a model's SHA-256, GAME[:NAME]@N, best, or a fixed agent.",
             required=True,
             refers=True,
             always_valid=AGENT,

@@ -47,10 +47,10 @@ def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None,
     name = f"Generation {generations[found.model]}"
     rejected = max(0, found.newer - in_gate)
     newer = (
-        f"The last {rejected} models" if rejected > 1 else "The last judged model" if in_gate else "The newest model"
+        f"The last {rejected} models" if rejected > 1 else "The last tested model" if in_gate else "The newest model"
     )
     kept = [f"{newer} did not replace {'it' if found.model == best else 'the best one'}."] if rejected else []
-    kept += ["A newer model is being judged."] if in_gate else []
+    kept += ["A newer model is in its gate."] if in_gate else []
     if found.state is State.UNCONFIRMED:
         return [
             f"The gain of {name.lower()} is not yet confirmed: no rating games compare it with an older model.",

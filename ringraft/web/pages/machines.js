@@ -32,7 +32,7 @@ const PAGE_SIZE = 20;
 const ITEMS_SHOWN = 3;
 const STATES = {
   alive: ["Up", "green"],
-  suspect: ["Not responding", "amber"],
+  suspect: ["Unresponsive", "amber"],
   dead: ["Down", "red"],
   left: ["Left", "gray"],
 };
@@ -95,7 +95,7 @@ function matches(machine, { node, q = "" }) {
     machine.node_id,
     ...machine.roles,
     machine.drained ? "drained" : "",
-    machine.distrusted ? "distrusted" : "",
+    machine.distrusted ? "banned" : "",
     ...machine.gpus.map((gpu) => gpu.name),
   ];
   return (
@@ -147,7 +147,7 @@ function totals({ totals: sums, since, items }) {
 
 function machineCard(machine) {
   const { node_id: id, usage } = machine;
-  const off = machine.distrusted ? badge("Distrusted", "red") : machine.drained && badge("Drained", "amber");
+  const off = machine.distrusted ? badge("Banned", "red") : machine.drained && badge("Drained", "amber");
   const name = [id, badge(...STATES[machine.state]), off];
   const stat = (label, value) => h("span", muted(`${label} `), value);
   const load = isUp(machine)
@@ -178,7 +178,7 @@ function machineCard(machine) {
       traffic(machine.traffic) && stat("Traffic", traffic(machine.traffic)),
     ),
     (machine.out_of_service ?? []).map((one) => h("div.footer", notice("red", serviceText(one)))),
-    machine.is_late && h("div.footer", notice("amber", "It is late: faster workers finish its items first.")),
+    machine.is_late && h("div.footer", notice("amber", "It is slow: faster workers finish its items first.")),
     machine.distrusted && h("div.footer", notice("red", distrustText(machine.distrusted))),
     machine.unhealthy && h("div.footer", notice("red", `It takes no work: ${machine.unhealthy}`)),
     isUp(machine) && machine.gpus.length > 0 && gpuTable(machine),
@@ -187,17 +187,17 @@ function machineCard(machine) {
 }
 
 function distrustText({ why }) {
-  return `It is distrusted, so it gets no work, and its games and results do not count${why ? `: ${why}` : "."}`;
+  return `It is banned, so it gets no work, and its games and results do not count${why ? `: ${why}` : "."}`;
 }
 
 function drainButton({ node_id: id, drained, distrusted, out_of_service: faults = [] }) {
   if (distrusted) {
     return actionButton({
-      verb: "Trust",
+      verb: "Unban",
       text: "It is given work again, and its games and results count again.",
-      done: `${id} is trusted again.`,
+      done: `${id} is unbanned.`,
       role: "admin",
-      title: `Trust ${id}`,
+      title: `Unban ${id}`,
       path: "admin/trust",
       body: { node_id: id },
     });

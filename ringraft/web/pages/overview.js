@@ -19,7 +19,7 @@ import {
   words,
 } from "../format.js";
 import { busyChart, busyPercent, gpuName, gpuVerdict, JOIN_COMMAND, loadMachines, runningGpus } from "../gpus.js";
-import { generationsOf, isRunning, listPlans, PLAN_KINDS, planLink } from "../plans.js";
+import { generationsOf, isRunning, kindName, listPlans, planLink } from "../plans.js";
 import { session } from "../session.js";
 import { eloChart, strengthVerdict } from "../strength.js";
 import {
@@ -136,7 +136,7 @@ function strengthAnswer({ configs, progress }) {
       headline: "No model yet",
       detail: "Nothing is being trained.",
     };
-    const start = command("ringraft loop start board_type=hex5");
+    const start = command("ringraft loop start hex5");
     return { ...answer, verdict, content: empty("Start a training loop", start) };
   }
   const games = configs.map((config) => [config, gameName(config)]);
@@ -317,7 +317,7 @@ function runningCard({ plans, campaigns }) {
         h(
           "li",
           { key: plan.id },
-          h("div", planLink(plan), muted(`${PLAN_KINDS[plan.kind]} · ${gameName(plan.config ?? "")}`)),
+          h("div", planLink(plan), muted(`${kindName(plan)} · ${gameName(plan.config ?? "")}`)),
           planProgress(plan),
         ),
       ),

@@ -21,7 +21,7 @@ import {
   traffic,
   words,
 } from "../format.js";
-import { configOf, isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
+import { configOf, isRunning, kindName, loadGauntlet, opponentsTable, planBadge, testChart } from "../plans.js";
 import { loadProblems, problemNotices, strengthVerdict, useFigures, verdictLine } from "../strength.js";
 import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
 
@@ -49,7 +49,7 @@ async function withVerdict(report) {
 export function view(report, { path: [, kind, id] }) {
   const training = h("a", { href: href("training") }, "Training");
   if (report === null)
-    return card(null, {}, empty(`There is no ${kind} ${id}`, "The runs of each game are listed under ", training, "."));
+    return card(null, {}, empty(`There is no ${kind} ${id}`, "Those of each game are listed under ", training, "."));
   const cancel = actionButton({
     role: "submitter",
     verb: "Cancel",
@@ -67,7 +67,7 @@ export function view(report, { path: [, kind, id] }) {
         "nav.crumbs",
         { "aria-label": "Breadcrumbs" },
         training,
-        ` / ${PLAN_KINDS[kind]}`,
+        ` / ${kindName({ kind, id: report.id })}`,
         report.board_type && [" of ", h("a", { href: href(["training", config]) }, gameName(config))],
       ),
       h(
@@ -153,7 +153,7 @@ function loop(report) {
   );
   const link = (number) => h("a", { href: generationHref(configOf(report), number) }, number);
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
-  const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Match", end: "Final match" };
+  const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Gate", end: "Final match" };
   return [
     card(
       null,

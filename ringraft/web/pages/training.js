@@ -11,10 +11,10 @@ import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thou
 import { metricPlots } from "../metrics.js";
 import {
   generationsOf,
+  kindName,
   listPlans,
   loadGauntlet,
   opponentsTable,
-  PLAN_KINDS,
   planBadge,
   planLink,
   testChart,
@@ -109,7 +109,7 @@ export function view(loaded, { params }) {
           "Add your game with ",
           h("code", "ringraft game add DIR"),
           ", or try a built-in one:",
-          command("ringraft loop start board_type=hex5"),
+          command("ringraft loop start hex5"),
         ),
       ),
     ];
@@ -239,7 +239,7 @@ function datasetCard({ games, rows, files, bytes: size, window: current, state, 
 function gauntletCard(gauntlet, nameOf) {
   const aside = [planLink({ kind: "gauntlet", id: gauntlet.id }), planBadge(gauntlet)];
   return card(
-    `Gauntlet of ${nameOf(gauntlet.candidate)}`,
+    `${kindName({ kind: "gauntlet", id: gauntlet.id })} of ${nameOf(gauntlet.candidate)}`,
     { id: gauntlet.id, class: "gauntlet", aside },
     gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     h(
@@ -326,10 +326,10 @@ function runsCard(plans, nameOf) {
     "Loops, gauntlets and tournaments",
     { id: "runs", flush: true },
     table(
-      "Runs",
+      "Loops, gauntlets and tournaments",
       [
-        ["Run", planLink],
-        ["Kind", (plan) => PLAN_KINDS[plan.kind], "wide"],
+        ["Id", planLink],
+        ["Kind", kindName, "wide"],
         ["State", planBadge],
         ["Details", (plan) => muted(about(plan)), "grow wide"],
         ["Started", (plan) => timeAgo(plan.created_at), "number wide"],

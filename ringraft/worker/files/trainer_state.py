@@ -89,7 +89,7 @@ class TrainerStates:
             if missing := await self._staging.fetch(files, note):
                 raise TransferFailed(
                     f"the trainer's state cannot be fetched: {next(iter(missing.values()))}. If it is lost, go back "
-                    f"to an earlier one with 'ringraft model rollback {key} --to GENERATION', or replace it "
+                    f"to an earlier one with 'ringraft model rollback {key}@N', or replace it "
                     f"with 'ringraft dataset import {key} --state DIR'; an empty DIR starts afresh"
                 )
             known = await in_thread(_unpacked, self._staging.files.store, files, directory, user)

@@ -87,7 +87,7 @@ async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
         assert second in problem["detail"] and third in problem["detail"] and first not in problem["detail"]
 
 
-async def test_a_game_stands_for_its_only_unfinished_loop(api):
+async def test_a_game_stands_for_its_unnamed_run_or_else_its_only_unfinished_loop(api):
     async def act(action, name):
         return (await api.post(f"/loop/{action}", {"id": name}))[1]
 
@@ -96,10 +96,14 @@ async def test_a_game_stands_for_its_only_unfinished_loop(api):
     assert (await act("pause", "hex5"))["id"] == (await act("resume", "hex5_2p"))["id"] == plain
     assert (await api.post("/loop/set", {"id": "hex5", "num_games": 5}))[1]["id"] == plain
     wide = await start(api, **ENDLESS)
-    refusal = (await act("cancel", "hex5"))["detail"]
-    assert f"{plain} (hex5_2p)" in refusal and f"{wide} (hex5_2p:wide)" in refusal
-    assert (await act("cancel", "wide"))["id"] == wide
+    deep = await start(api, **ENDLESS | {"name": "deep"})
+    assert (await act("cancel", "hex5"))["id"] == plain
     assert (await api.get("/loop/status?id=hex5&consistency=linearizable"))[1]["id"] == plain
+    assert (await act("cancel", "hex5:deep"))["id"] == deep
+    assert (await act("cancel", "hex5"))["id"] == wide
+    first, second = [await start(api, board_type="hex11", name=name, endless=True) for name in "ab"]
+    refusal = (await act("cancel", "hex11"))["detail"]
+    assert f"{first} (hex11_2p:a)" in refusal and f"{second} (hex11_2p:b)" in refusal
 
 
 async def test_a_failed_loop_is_listed_however_many_newer_loops_there_are(api, cluster):

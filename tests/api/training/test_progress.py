@@ -151,9 +151,9 @@ async def test_a_model_whose_gate_is_running_is_not_called_rejected(api):
     await ok(api.post("/models", {"config": "hex5_2p", "model": A}))
     await train(api, "t1", B, {"judge": {}})
     await ok(api.post("/elo/result", HEX | {"candidate": B, "opponent": A, "wins": 7, "losses": 3}))
-    assert "being judged" in await detail() and "did not replace" not in await detail()
+    assert "in its gate" in await detail() and "did not replace" not in await detail()
     await ok(api.post("/work/cancel", {"work_id": api.node.replica.machine.tables.items["t1"].end.then}))
-    assert "being judged" not in await detail() and "did not replace" in await detail()
+    assert "in its gate" not in await detail() and "did not replace" in await detail()
 
 
 async def test_the_verdict_of_a_long_run_stands_for_a_while_or_until_its_best_model_changes(api, monkeypatch):

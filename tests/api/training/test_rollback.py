@@ -244,7 +244,7 @@ async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):
     assert [one.action for one in run.tables.audit.values() if one.by == "developer"] == ["POST /models/toy/rollback"]
     assert (await run.get("/models/toy"))["rollbacks"][0]["by"] == "developer"
     status, problem, _ = await run.api.post("/models/toy:other/rollback", body)
-    assert status == 404 and "has no experiments; leave out the name" in problem["detail"]
+    assert status == 404 and "has no named runs; leave out the name" in problem["detail"]
 
 
 @pytest.mark.parametrize("kind", KINDS[:2])
@@ -256,7 +256,7 @@ async def test_the_undo_brings_the_best_model_back_and_a_rejected_generation_is_
     before = await run.get("/models/toy")
     done = await run.post("/models/toy/rollback", to=2)
     assert (done["warnings"], done["excluded_games"]) == ([], 0) and "played no games" in "".join(_told(done))
-    assert _told(done)[-1].endswith(f"rollback {KEY} --to 4 --best 2")
+    assert _told(done)[-1].endswith(f"rollback {KEY}@4 --best 2")
     undone = await run.post("/models/toy/rollback", to=4, best=2)
     after = await run.get("/models/toy")
     assert (after["model"], after["earlier"], after["abandoned"]) == (run.model(2), before["earlier"], [])
@@ -264,8 +264,8 @@ async def test_the_undo_brings_the_best_model_back_and_a_rejected_generation_is_
     assert undone["warnings"] == [Naming("rejected generation 4", "generation 2 is the best")]
     assert (await run.until(lambda item: item["work_type"] == "training"))["config"]["model"] == run.model(2)
     plain = await run.post("/models/toy/rollback", to=4)
-    assert plain["warnings"] == [Naming("rejected generation 4", "--to 4 --best 2")]
-    assert _told(plain)[-1].endswith("--to 4 --best 2") and (await run.get("/models/toy"))["generation"] == 4
+    assert plain["warnings"] == [Naming("rejected generation 4", "toy_2p@4 --best 2")]
+    assert _told(plain)[-1].endswith("toy_2p@4 --best 2") and (await run.get("/models/toy"))["generation"] == 4
     assert (await run.api.post("/models/toy/rollback", {"to": 4, "best": 9}))[0] == 404
 
 
@@ -276,7 +276,7 @@ async def test_a_rollback_counts_the_games_that_it_excludes(run):
     done = await run.post("/models/toy/rollback", to=2)
     games = (await run.get("/datasets/toy"))["excluded"]["games"]
     assert dry["excluded_games"] == done["excluded_games"] == games > 0
-    assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("--to 4")
+    assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("toy_2p@4")
 
 
 async def test_a_rollback_does_not_count_what_another_rule_had_excluded(run):
@@ -401,7 +401,7 @@ async def test_a_broken_trainer_is_a_collapse_that_outlasts_a_pause_and_ends_wit
     await run.post("/loop/pause", id=loop)
     [problem] = of_strength(run.tables)
     assert problem.cause == Naming("collapsed", "since generation 3", "from version 1 to 2")
-    assert problem.fix.endswith(f"ringraft loop recover {loop} --to 2")
+    assert problem.fix.endswith(f"ringraft loop recover {KEY}@2")
     await run.post("/loop/cancel", id=loop)
     await run.start("endless")
     await run.until_after(3 + 2 * COLLAPSED_MIN, "selfplay")
@@ -438,7 +438,7 @@ async def test_a_collapse_names_new_code_although_its_first_models_passed_the_ga
     await run.until_after(best + COLLAPSED_MIN, "selfplay")
     [problem] = of_strength(run.tables)
     assert ("from version 1 to 2" in problem.cause) == is_code_named
-    assert problem.fix.endswith(f"--to {2 if is_code_named else best}")
+    assert problem.fix.endswith(f"toy_2p@{2 if is_code_named else best}")
     await add("corrected")
     assert (await run.post("/models/toy/rollback", to=best))["warnings"] == [Naming("--version 2")]
 
@@ -511,10 +511,10 @@ async def test_a_promotion_that_the_state_would_undo_warns_and_so_does_one_of_an
     await run.start("endless")
     await run.until_after(3, "training")
     [warning] = (await run.post("/models", config="toy", model=run.model(2)))["warnings"]
-    assert warning == Naming("generation 3", "ringraft model rollback toy_2p --to 2")
+    assert warning == Naming("generation 3", "ringraft model rollback toy_2p@2")
     await run.post("/models/toy/rollback", to=2)
     assert "abandoned" in (await run.post("/models", config="toy", model=run.model(3)))["warnings"][1]
-    assert run.problems()["abandoned_best"].fix == Naming("--to 3")
+    assert run.problems()["abandoned_best"].fix == Naming("toy_2p@3")
 
 
 async def test_a_single_training_of_a_running_loop_warns_and_is_a_problem_until_the_rollback(run):
@@ -527,7 +527,7 @@ async def test_a_single_training_of_a_running_loop_warns_and_is_a_problem_until_
     assert run.problems()["lineage_shared"].fix == Naming(added["work_id"])
     await run.until_after(4, "training")
     assert run.tables.generations[KEY, 3].work_id == added["work_id"]
-    assert run.problems()["lineage_mixed"].fix == Naming("ringraft model rollback toy_2p --to 2")
+    assert run.problems()["lineage_mixed"].fix == Naming("ringraft model rollback toy_2p@2")
     await run.post("/models/toy/rollback", to=2)
     assert not run.problems()
 
@@ -544,7 +544,7 @@ async def test_replacing_or_deleting_the_state_warns_and_so_does_a_start_from_no
     loop = (await run.start("endless"))["id"]
     await run.until_after(2, "selfplay")
     imported = await run.post("/datasets/toy/import", source="0" * 64, state={"files": ["1" * 64], "bytes": 1})
-    assert imported["warnings"] == [Naming(loop, "--to 2")]
+    assert imported["warnings"] == [Naming(loop, "toy_2p@2")]
     await run.post("/loop/cancel", id=loop)
     again = await run.post("/loop/start", **TOY, endless=True, model=None)
     assert any("state of toy_2p stays" in one for one in again["warnings"])

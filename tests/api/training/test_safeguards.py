@@ -138,7 +138,7 @@ async def test_a_typing_error_is_undone_and_told_once_and_a_second_fall_pauses(r
     good = await toy.collapse(good + 3)
     assert toy.loop.state == "PAUSED" and len(toy.rollbacks) == 1 and not toy.wants_machines()
     assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming("again")
-    assert toy.problems["models_collapsed"].fix.endswith(f"ringraft loop recover {toy.id} --to {good}")
+    assert toy.problems["models_collapsed"].fix.endswith(f"ringraft loop recover {KEY}@{good}")
     await run.post("/loop/recover", id=toy.id, to=good)
     await toy.until(good + 2)
     assert toy.elos[run.model(good + 2)] == toy.elos[run.model(good)] + toy.gain
@@ -216,7 +216,7 @@ async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, to
     await toy.until(25)
     paused_at = generations.newest(run.tables, KEY)
     assert toy.loop.state == "PAUSED" and paused_at > 10 and not toy.wants_machines()
-    assert toy.problems["not_improving"].fix.endswith(f"ringraft loop resume {toy.id}")
+    assert toy.problems["not_improving"].fix.endswith(f"ringraft loop resume {KEY}")
     await run.post("/loop/resume", id=toy.id)
     await toy.until(paused_at + 2)
     assert toy.loop.state == "ACTIVE"
@@ -233,7 +233,7 @@ async def test_a_spent_budget_pauses_until_it_is_raised(run, toy, kind):
     assert (await run.api.post("/loop/resume", {"id": toy.id}))[1]["detail"] == Naming("$0.30", "$0.25")
     await toy.set(budget=0.28)
     assert toy.loop.state == "PAUSED"
-    await toy.set(budget=int(re.search(rf"loop set {toy.id} budget=(\d+)$", toy.problems["loop_budget_spent"].fix)[1]))
+    await toy.set(budget=int(re.search(rf"loop set {KEY} budget=(\d+)$", toy.problems["loop_budget_spent"].fix)[1]))
     await control(run.api.node)
     assert (toy.loop.state, toy.problems, toy.wants_machines()) == ("ACTIVE", {}, True)
     await run.post("/loop/pause", id=toy.id)

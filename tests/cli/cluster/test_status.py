@@ -86,10 +86,10 @@ def test_colour_is_for_terminals_only() -> None:
 @pytest.mark.parametrize(
     ("more", "lines", "code"),
     [
-        ({}, ["ok: 3 voters, 4 nodes alive"], ExitCode.OK),
-        ({"problems": [problem("a", "info")]}, ["ok: 3 voters, 4 nodes alive", "info: why; mend it"], ExitCode.OK),
+        ({}, ["ok: 3 voters, 4 nodes up"], ExitCode.OK),
+        ({"problems": [problem("a", "info")]}, ["ok: 3 voters, 4 nodes up", "info: why; mend it"], ExitCode.OK),
         ({"problems": [problem("a", "warning")]},
-         ["ok, with 1 warning: 3 voters, 4 nodes alive", "warning: why; mend it"], ExitCode.OK),
+         ["ok, with 1 warning: 3 voters, 4 nodes up", "warning: why; mend it"], ExitCode.OK),
         ({"problems": [problem("a", "error", "two\nlines"), problem("b", "warning")]},
          ["degraded: two lines; mend it", "warning: why; mend it"], ExitCode.OK),
         ({"problems": [problem("a", "error"), problem("overloaded", "error", "n1 is")]},

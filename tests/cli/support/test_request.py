@@ -21,7 +21,7 @@ from tests.waiting import eventually
         (("gossip", "peers"), ["NODE", "SEQUENCE"]),
         (("swim", "status"), ["enabled  ", " false\n"]),
         (("swim", "members"), ["NODE"]),
-        (("node", "list"), ["w1", "alive", "worker"]),
+        (("node", "list"), ["w1", "up", "worker"]),
         (("node", "config"), ["queue.items_max", "default"]),
         (("events", "tail", "-n", "100"), ["LEADER_ELECTED", "n1"]),
         (("api", "/whoami"), ['"role"']),

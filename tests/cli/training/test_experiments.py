@@ -38,4 +38,4 @@ async def test_experiments_are_compared_and_a_match_is_followed_to_its_verdict(r
         code, stdout, _ = await waiting
         assert (code, json.loads(stdout)["verdict"]["answer"]) == (0, "wide is stronger")
         code, _, stderr = await run("compare", "hex5", "wdie")
-        assert code != 0 and "has no experiment" in stderr and "wide" in stderr
+        assert code != 0 and "has no run" in stderr and "wide" in stderr

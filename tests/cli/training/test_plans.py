@@ -97,7 +97,7 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
         "created_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:00:04Z",
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
-    assert "ringraft elo progress --config mine_2p:a" in run_at(node.address, *START, "--wait")[2]
+    assert "ringraft elo progress mine_2p:a" in run_at(node.address, *START, "--wait")[2]
     verdict = {"answer": "Yes", "gain": elo | {"value": 199}, "detail": "Why."}
     node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
@@ -130,7 +130,7 @@ def test_the_end_has_the_cost_and_few_fields(node, run_at, dollars, unpriced, se
 @pytest.mark.parametrize(
     ("report", "finished", "step"),
     [
-        ({"generation": 1, "generations": 3, "step": "promote"}, "1 of 3", "generation 2: evaluation"),
+        ({"generation": 1, "generations": 3, "step": "promote"}, "1 of 3", "generation 2: gate"),
         ({"generation": 0, "generations": 3, "step": "play"}, "0 of 3", "generation 1: self-play"),
         ({"generation": 1, "generations": 1, "first_generation": 2, "step": "end"}, "1 of 1", "final match"),
         ({"generation": 6, "first_generation": 5, "endless": True, "step": "judge"}, "2", "generation 7: training"),

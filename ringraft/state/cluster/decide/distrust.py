@@ -33,9 +33,9 @@ def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> D
     name = op.node_id.lower()
     known = tables.distrusts.get(name)
     if not name or op.since_wall_ms < 0:
-        return Rejected("invalid_field", "a distrust needs a node id, and a time from 1970 on")
+        return Rejected("invalid_field", "a ban needs a node id, and a time from 1970 on")
     if known is None and len(tables.distrusts) >= DISTRUSTS_MAX:
-        return Rejected("conflict", f"{DISTRUSTS_MAX} nodes are distrusted, which is the limit: trust one first")
+        return Rejected("conflict", f"{DISTRUSTS_MAX} nodes are banned, which is the limit: unban one first")
     node_id = known.node_id if known else original_id(tables, name) or op.node_id
     record = known or DistrustRecord(node_id, 0, at.wall_ms, op.by)
     record = replace(record, since_wall_ms=min(op.since_wall_ms, at.wall_ms), why=op.why[:WHY_CHARS_MAX] or record.why)
@@ -81,7 +81,7 @@ def trust(tables: ClusterTables, op: ops.TrustNode, at: EntryContext) -> Decisio
     known = tables.distrusts.get(name)
     node_id = known.node_id if known else original_id(tables, name) or tables.outlier_id(name)
     if node_id is None:
-        return Rejected("not_found", f"no node {op.node_id} is known or distrusted; GET /peers lists the known nodes")
+        return Rejected("not_found", f"no node {op.node_id} is known or banned; GET /peers lists the known nodes")
     records: dict[RecordId, Any] = {**tables.after_trust(node_id, at)}
     events: list[PendingEvent] = []
     if known is not None:

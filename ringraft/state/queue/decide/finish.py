@@ -48,7 +48,7 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     if not may_finish(item) and not (item.state is PENDING and grant.verdict == PREEMPTED):
         return wrong_state(item, "the result is no longer wanted: claim again")
     if tables.distrusts and grant.node_id.lower() in tables.distrusts:
-        return wrong_state(item, f"{grant.node_id} is distrusted, so its late result is not wanted")
+        return wrong_state(item, f"{grant.node_id} is banned, so its late result is not wanted")
     if item.members and op.token != grant.token:
         return _complete_member(item, op, at)
     faults = payload_faults(op, tables.limits)

@@ -80,7 +80,7 @@ def _is_repeat(tables: TrainingTables, op: ops.Fork) -> bool:
 
 def _fork_fault(tables: TrainingTables, op: ops.Fork) -> Rejected | None:
     key, best, dataset = op.key, tables.configs.get(op.key), tables.datasets.get(op.key)
-    fix = "give the fork a new name="
+    fix = "give the fork a new name, as GAME:NAME"
     if key == op.parent:
         return Rejected("conflict", f"{key} cannot fork from itself: {fix}, or go back with 'ringraft model rollback'")
     if not _is_same_variant(key, op.parent):
@@ -180,7 +180,7 @@ def _source_fault(tables: TrainingTables, key: str, source: str) -> Rejected | N
     if other is not None and other.games_from:
         return Rejected("conflict", f"{source} plays no games: take them from {other.games_from}, as it does")
     if (own is not None and (own.totals[0] or own.games_from not in ("", source))) or trainers_on(tables, key):
-        fix = "give a new name=, with from= to go on from one of its generations"
+        fix = "start a new GAME:NAME, with from= to go on from one of its generations"
         return Rejected("conflict", f"{key} already has other games than those of {source}: {fix}")
     return None
 
