@@ -8,7 +8,7 @@ env:
   # KATAGO: /opt/katago/bin/katago        # an engine that the workers have, in place of a download
   # KATAGO_SOURCE: /opt/KataGo            # a copy of KataGo's repository that the workers have
 
-# Sized for one CPU core. size and network are fixed by the first training: change them under a new name=.
+# Sized for one CPU core. size and network are fixed by the first training: change them in a new run.
 # With games_from=, a larger network learns from the games of a running loop.
 params:
   size: 7

@@ -19,6 +19,7 @@ from tests.waiting import eventually
 README, NODES = "README.md", "docs/operations/by-hand.md"
 SINGLE_NODE_COMMANDS = commands(next(block for block in code(README, "bash") if "--voter" in block))
 """The README's commands that start a single voter and a worker. Its other commands run against these nodes."""
+DRILL = commands(next(block for block in code("chaos/README.md", "bash") if "drill.backup" in block))
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 TESTED_ELSEWHERE = {
     "docs/operations/deploy.md": "tests/fleet/test_rolling.py",
@@ -31,13 +32,13 @@ TESTED_ELSEWHERE = {
     "docs/tutorials/game.md": "tests/docs/test_training_pages.py",
     "docs/how-to/train.md": "tests/docs/test_training_pages.py",
     "docs/how-to/ratings.md": "tests/docs/test_training_pages.py",
-    "docs/how-to/experiments.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/see-games.md": "tests/docs/test_training_pages.py",
     "docs/how-to/fork.md": "tests/docs/test_training_pages.py",
     "docs/how-to/datasets.md": "tests/docs/test_training_pages.py",
     "docs/how-to/roll-back.md": "tests/docs/test_training_pages.py",
     "docs/tutorials/sweep.md": "tests/run/test_dev.py",
     "docs/how-to/run-a-program.md": "tests/run/test_dev.py",
-    "docs/how-to/compare-runs.md": "tests/run/test_dev.py",
+    "docs/how-to/sweeps.md": "tests/run/test_dev.py",
     "docs/how-to/checkpoints.md": "tests/run/test_dev.py",
     "docs/how-to/several-machines.md": "tests/run/test_dev.py",
     "docs/how-to/gpus.md": "tests/run/test_dev.py",
@@ -56,7 +57,7 @@ TESTED_ELSEWHERE = {
     "ringraft notify test": "tests/integration/test_notify.py",
     "ringraft notify remove slack-4c1f09": "tests/integration/test_notify.py",
     "bin/ringraft game add examples/alphazero": "tests/integration/test_own_game_dev.py",
-    "bin/ringraft loop start board_type=connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
+    "bin/ringraft loop start connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
     "bin/ringraft dev": "tests/cli/demo/test_processes.py",
     "ringraft dev kill leader": "tests/cli/demo/test_processes.py",
     "prometheus --config.file=config/prometheus/prometheus.yaml": "tests/ops/test_prometheus.py",
@@ -64,7 +65,6 @@ TESTED_ELSEWHERE = {
 """Pages and commands that other tests run, because they need other machines or take long."""
 NOT_RUN = {
     "bin/test": "this test is part of it",
-    "bin/ringraft-chaos soak": "takes minutes",
     "ssh HOST systemctl status ringraft-node": "needs another machine, with systemd",
 }
 REFUSED = {
@@ -188,7 +188,8 @@ def test_excluded_commands_are_still_documented_and_their_tests_exist() -> None:
 
 def port_map() -> dict[str, str]:
     """Map each port that the docs mention to a free one."""
-    named = sorted({port for page in PAGES for line in listed(page) for port in re.findall(r"\b[89]77\d\b", line)})
+    lines = [*DRILL, *(line for page in PAGES for line in listed(page))]
+    named = sorted({port for line in lines for port in re.findall(r"\b[89]77\d\b", line)})
     return dict(zip(named, map(str, free_ports(len(named))), strict=True))
 
 
@@ -236,3 +237,8 @@ def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: P
         run_all(terminal, commands_to_run(page))
     finally:
         terminal.close()
+
+
+@pytest.mark.long
+def test_the_drill_of_a_lost_majority_works(cluster: Terminal) -> None:
+    run_all(cluster, DRILL)

@@ -14,12 +14,13 @@ import pytest
 from tests import forking
 from tests.docs.pages import files, listed
 from tests.node.processes import STEADY, free_ports
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
 END_S = 300
 TUTORIAL = "docs/tutorials/game.md"
-NOT_TYPED = ("bin/ringraft dev", "export PATH=", "examples/alphazero", "board_type=connect4")
-"""The fixture starts the cluster, and ``tests/games/test_examples.py`` runs the example that needs PyTorch."""
+NOT_TYPED = ("bin/ringraft dev", "export PATH=")
+"""The fixture starts the cluster."""
 
 
 class Reader:
@@ -45,6 +46,17 @@ class Reader:
         for line in listed(page):
             if not any(part in line for part in NOT_TYPED):
                 self.type(line)
+            if line == "ringraft loop status tictactoe":
+                eventually(self.has_paused_on_a_collapse, END_S)
+            if line == "ringraft loop recover tictactoe":
+                eventually(lambda: not self.generations()[-1]["is_abandoned"], END_S)
+
+    def has_paused_on_a_collapse(self) -> bool:
+        status = self.type("ringraft loop status tictactoe")
+        return "paused" in status and "ringraft loop recover" in status
+
+    def generations(self) -> list[dict]:
+        return self.rows("ringraft model list tictactoe")
 
     def rows(self, line: str) -> list[dict]:
         return json.loads(self.type(f"{line} --json"))["items"]
@@ -68,7 +80,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
 
 
 def test_the_game_of_the_tutorial_learns(reader: Reader) -> None:
-    elo = {row["agent"]: row["elo"] for row in reader.rows("ringraft elo leaderboard --config tictactoe")}
+    elo = {row["agent"]: row["elo"] for row in reader.rows("ringraft elo leaderboard tictactoe")}
     assert max(elo.values()) > elo["random"] + 100
     [model] = (reader.directory / "best").iterdir()
     assert "." * 9 in json.loads(model.read_text())
@@ -86,13 +98,15 @@ def test_a_generation_of_the_tutorial_has_games_and_statistics_to_take_away(read
     assert not list((reader.directory / "exported/games").rglob("games.viewer.jsonl"))
 
 
-def test_the_practice_run_is_rolled_back_past_its_bad_version(reader: Reader) -> None:
+def test_the_broken_run_of_the_tutorial_is_recovered_and_can_be_rolled_back_further(reader: Reader) -> None:
+    generations = reader.generations()
+    assert {row["is_abandoned"] for row in generations if row["version"] == 2} == {True}
+    assert (generations[-1]["version"], generations[-1]["is_abandoned"]) == (1, False)
     reader.follow("docs/how-to/roll-back.md")
-    generations = reader.rows("ringraft model list practice --name main")
-    assert {(row["version"], row["is_abandoned"]) for row in generations} == {(1, False), (2, True)}
+    assert [row["generation"] for row in reader.generations() if not row["is_abandoned"]] == [1, 2]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["train", "ratings", "experiments", "fork", "datasets"])
+@pytest.mark.parametrize("name", ["train", "ratings", "fork", "datasets"])
 def test_every_command_of_a_how_to_works(reader: Reader, name: str) -> None:
     reader.follow(f"docs/how-to/{name}.md")

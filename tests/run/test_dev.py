@@ -104,7 +104,7 @@ def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
 
 @pytest.mark.long
 def test_the_array_of_the_page_is_cancelled_retried_and_awaited(dev):
-    lines = [line for line in how_to("run-a-program") if "seeds" in line or line == "ringraft work list"]
+    lines = how_to("run-a-program", "seeds")
     *_, waited, _ = map(dev.type, lines)
     assert waited.stdout.count("COMPLETED") == 100
 
@@ -142,7 +142,7 @@ def test_the_sweep_of_the_tutorial_brings_back_a_model_for_each_row_and_is_compa
         if not line.startswith("ringraft dev"):  # This cluster is running, and has only one voter.
             dev.type(line)
     assert len({path.read_bytes() for path in dev.directory.glob("results/*/model.pt")}) == 6
-    by_last, by_lowest, *_ = (dev.type(line).stdout.splitlines() for line in how_to("compare-runs"))
+    by_last, by_lowest, *_ = (dev.type(line).stdout.splitlines() for line in how_to("sweeps"))
     assert [row.split()[0] for row in by_last] != [row.split()[0] for row in by_lowest]
     assert (dev.directory / "table.csv").read_text().startswith("work_id,state,hidden,lr,val_loss,")
 
