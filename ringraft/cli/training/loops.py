@@ -179,6 +179,13 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     return (Rows("history", columns | {"+SHA-256": "model"}),)
 
 
+def _model_name(report: Report, model: str) -> str:
+    """``GAME[:NAME]@N``, or the hash of a model that the run has not numbered."""
+    generation = report.get("rated_models", {}).get(model, {}).get("generation")
+    is_own = any(entry["model"] == model and _number(entry) == generation for entry in report.get("history", ()))
+    return f"{report['config']}@{generation}" if is_own else model
+
+
 def _summary(report: Report) -> list[str]:
     """What happened in a loop that has ended, what it cost, and what to do next."""
     history, best, lines = report.get("history", ()), report.get("best"), []
@@ -212,7 +219,7 @@ def _summary(report: Report) -> list[str]:
     if best:
         number = next((_number(entry) for entry in history if entry["model"] == best), None)
         lines.append(f"To download the best model{f' (generation {number})' if number else ''}:")
-        lines.append(f"  ringraft model download {best}")
+        lines.append(f"  ringraft model download {_model_name(report, best)}")
     if report.get("failed_item"):
         lines.append(f"See why: ringraft work logs {report['failed_item']}")
         lines.append(f"After the fix: ringraft loop resume {report.get('config') or report['id']}")

@@ -186,3 +186,8 @@ def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
     assert stdout == f"GENERATION,GAMES,MODEL,ELO,SHA-256\n1,4,abababababab,777 ± 50,{'ab' * 32}\n"
     assert "Too early" in stderr
     assert run_at(ungated.address, *START, "-o", "csv")[1] == "l\n"
+
+
+def test_a_finished_loop_names_its_best_model_by_run_and_generation(ungated, run_at):
+    ungated.answers["GET", "/loop/status"][1]["state"] = "done"
+    assert run_at(ungated.address, *START, "--wait")[2].endswith("ringraft model download mine_2p@1\n")
