@@ -8,6 +8,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Mapping
+from contextlib import AsyncExitStack
 from pathlib import Path
 from ssl import SSLContext
 from types import TracebackType
@@ -15,7 +16,8 @@ from typing import Any
 
 import psutil
 
-from ringraft.cli.demo.local_cluster import LocalCluster
+from chaos.live.processes import Nodes
+from chaos.live.starters import Interpreters
 from ringraft.client import Client, ClientError
 from ringraft.config import isolated_environment
 from ringraft.tls.authority import Authority, make_authority, write
@@ -39,6 +41,13 @@ async def run_command(*arguments: str) -> None:
         _, errors = await process.communicate()
     if process.returncode:
         raise SystemExit(f"ringraft {arguments[0]} failed:\n{errors.decode(errors='replace')[-2000:]}")
+
+
+def plan_nodes(directory: Path, voters: int, workers: int, secret: Path, worker_settings: Mapping[str, str]) -> Nodes:
+    """Configure a cluster with workers. ``secret`` is the file with its secret."""
+    starter = Interpreters(directory / "home")
+    settings = {"auth.secret_file": str(secret)}
+    return Nodes.plan(directory, voters, starter, settings, workers=workers, worker_settings=worker_settings)
 
 
 class Cluster:
@@ -71,12 +80,17 @@ class Cluster:
         if secret is not None:
             assignments["auth.secret"] = secret
         self._secret = secret
-        self._local = LocalCluster(folder, voters, workers=0, assignments=assignments, flags=flags)
+        self._nodes = Nodes.plan(folder, voters, Interpreters(folder / "home"), assignments)
+        for node in self._nodes.voters:
+            node.arguments += flags
+        self._scheme = "https" if has_tls else "http"
+        self._stack = AsyncExitStack()
         self._client: Client | None = None
 
     async def __aenter__(self) -> Cluster:
-        await self._local.start()
-        self._client = Client(self._local.urls(), token=self._secret, ca_file=self._ca_file, timeout_s=SETTLE_S)
+        await self._stack.enter_async_context(self._nodes.running())
+        urls = [self.url(node_id) for node_id in self.voters]
+        self._client = Client(urls, token=self._secret, ca_file=self._ca_file, timeout_s=SETTLE_S)
         return self
 
     async def __aexit__(
@@ -84,13 +98,13 @@ class Cluster:
     ) -> None:
         if self._client is not None:
             await self._client.close()
-        await self._local.stop()
+        await self._stack.aclose()
         self._folder.cleanup()
 
     @property
     def voters(self) -> list[str]:
         """The ids of all voters, including those that are down."""
-        return [node.node_id for node in self._local.voter_nodes()]
+        return [node.node_id for node in self._nodes.voters]
 
     @property
     def client(self) -> Client:
@@ -100,22 +114,22 @@ class Cluster:
 
     def flags(self) -> list[str]:
         """The options with which a ``ringraft`` command reaches the cluster."""
-        options = {"--addr": self._local.urls()[0], "--token": self._secret, "--ca-file": self._ca_file}
+        options = {"--addr": self.url("n1"), "--token": self._secret, "--ca-file": self._ca_file}
         return [f"{name}={value}" for name, value in options.items() if value is not None]
 
     def pid(self, node_id: str) -> int:
-        return self._local.nodes[node_id].pid
+        return self._nodes.nodes[node_id].pid
 
     def url(self, node_id: str) -> str:
         """Return a voter's URL, also while it is down."""
-        return self._local.nodes[node_id].url
+        return f"{self._scheme}://{self._nodes.nodes[node_id].address}"
 
     def enter(self) -> None:
         """Do nothing: loopback needs no change of network namespace."""
 
     def pids(self) -> list[int]:
         """Return the pids of the running voters."""
-        return [node.pid for node in self._local.voter_nodes() if node.is_running]
+        return [node.pid for node in self._nodes.voters if node.is_running]
 
     def cpu_s(self) -> float:
         """Return the CPU seconds that the running voters have used so far."""
@@ -124,7 +138,7 @@ class Cluster:
 
     def signal(self, node_id: str, number: signal.Signals) -> None:
         """Send a voter's process a signal."""
-        os.kill(self._local.nodes[node_id].pid, number)
+        os.kill(self._nodes.nodes[node_id].pid, number)
 
     async def inject(self, node_id: str, fault: str) -> None:
         """Inject one of ``FAULTS``."""
@@ -143,18 +157,21 @@ class Cluster:
 
     async def restart(self, node_id: str) -> None:
         """Start a killed voter again and wait until it is ready."""
-        node = self._local.nodes[node_id]
+        node = self._nodes.nodes[node_id]
         await node.stop()
         await node.start()
+        await node.ready()
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
         """Return ``/status`` of each voter that responds."""
         assert self._client is not None
         found = {}
-        for node in self._local.voter_nodes():
+        for node in self._nodes.voters:
             if node.is_running:
                 try:
-                    found[node.node_id] = await self._client.get("/status", address=node.url, deadline_s=1.0)
+                    found[node.node_id] = await self._client.get(
+                        "/status", address=self.url(node.node_id), deadline_s=1.0
+                    )
                 except ClientError:
                     continue
         return found
@@ -165,7 +182,7 @@ class Cluster:
             while True:
                 statuses = await self.statuses()
                 leaders = {status["leader_id"] for status in statuses.values()}
-                running = sum(node.is_running for node in self._local.voter_nodes())
+                running = sum(node.is_running for node in self._nodes.voters)
                 if len(statuses) == running and len(leaders) == 1 and None not in leaders:
                     return str(leaders.pop())
                 await asyncio.sleep(POLL_S)

@@ -21,10 +21,9 @@ from typing import Any
 
 from rich.console import Console
 
-from bench.cluster import run_command
+from bench.cluster import plan_nodes, run_command
 from bench.slot_share import sleeping_game
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 
 FETCHED = re.compile(r"action=file_fetched sha256=([0-9a-f]{64})")
@@ -48,14 +47,11 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, Any
     secret.write_text(token := secrets.token_hex(24))
     # The programs are short, so workers look for new games that much more often.
     of_worker = {"worker.slots": "1", "worker.allow_code": "true", "node.work_poll_interval_s": "1"}
-    cluster = LocalCluster(
-        directory, 3, options.workers, assignments={"auth.secret_file": str(secret)}, worker_assignments=of_worker
-    )
-    await cluster.start()
-    try:
+    cluster = plan_nodes(directory, 3, options.workers, secret, of_worker)
+    async with cluster.running():
         game = sleeping_game(directory, "sleep", options)
-        await run_command("game", "add", str(game), "--addr", cluster.urls()[0], "--token-file", str(secret))
-        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
+        await run_command("game", "add", str(game), "--addr", cluster.urls[0], "--token-file", str(secret))
+        async with Client(cluster.urls, token=token, timeout_s=30) as client:
             await run_loop(client, options)
             models = (await client.get("/models/sleep_2p/generations"))["items"]
             files, first = set[str](), 0
@@ -63,9 +59,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, Any
                 page = await client.get("/datasets/sleep_2p/items", params={"first": str(first)})
                 files.update(file["sha256"] for item in page["items"] for file in item["files"])
                 first = page["next"]
-    finally:
-        await cluster.stop()
-    logs = (node.log.read_text() for node in cluster.nodes.values() if node not in cluster.voter_nodes())
+    logs = (node.log.read_text() for node in cluster.workers)
     downloads = sum(sha256 in files for log in logs for sha256 in FETCHED.findall(log))
     return {"files": len(files), "downloads": downloads, "trainers": len({model["node"] for model in models})}
 

@@ -25,9 +25,8 @@ from typing import Any
 from rich.console import Console
 from rich.progress import track
 
-from bench.million import READY_S, WAIT_S, Voter
+from bench.million import WAIT_S, Voter
 from chaos.machine import machine_line
-from ringraft.cli.demo import local_cluster
 from ringraft.cli.demo.ports import LOCALHOST, free_ports
 from ringraft.client import Client, ClientError
 
@@ -80,7 +79,7 @@ class Bench:
     async def run(self) -> dict[str, Any]:
         began_s = time.monotonic()
         try:
-            await asyncio.gather(*(voter.node.start() for voter in self.voters.values()))
+            await asyncio.gather(*(voter.start() for voter in self.voters.values()))
             self.figures["ready_s"] = round(time.monotonic() - began_s, 1)
             # The first measurement includes the imports, which block the loop before the node serves.
             before = {name: await voter.measured() for name, voter in self.voters.items()}
@@ -112,7 +111,7 @@ class Bench:
         figures["settled_s"] = round(time.monotonic() - began_s, 1)
         figures["settled_cpu_s"] = (await self.measured(leader))["cpu_s"]
         shutil.rmtree(lost.directory / "files")
-        await lost.node.start()
+        await lost.start()
         leader = await self.settled(client, 3)
         await self.measured(leader)
         if (lacking := (await client.get("/sync/plan"))["lacking"]) != self.files:
@@ -150,7 +149,6 @@ def main() -> int:
     parser.add_argument("--files", type=int, nargs="+", default=[50_000, 500_000], help="numbers of files")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    local_cluster.READY_S = READY_S
     runs = []
     for files in options.files:
         with tempfile.TemporaryDirectory(prefix="ringraft-files-", ignore_cleanup_errors=True) as folder:

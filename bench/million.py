@@ -22,9 +22,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from chaos.live.processes import NodeProcess
+from chaos.live.starters import Interpreters
 from chaos.machine import machine_line
-from ringraft.cli.demo import local_cluster
-from ringraft.cli.demo.local_cluster import LocalNode
 from ringraft.cli.demo.ports import LOCALHOST, free_ports
 from ringraft.client import Client, ClientError, Stream
 
@@ -47,8 +47,14 @@ class Voter:
     def __init__(self, directory: Path, name: str, addresses: dict[str, str]) -> None:
         self.directory = directory / name
         peers = ",".join(f"{peer}={address}" for peer, address in addresses.items())
-        arguments = ("--node-id", name, "--data-dir", str(self.directory), "--bind", addresses[name], "--peers", peers)
-        self.node = LocalNode(name, ("bench.probed_voter", *arguments), self.directory)
+        arguments = ["--node-id", name, "--data-dir", str(self.directory), "--bind", addresses[name], "--peers", peers]
+        log = directory / f"{name}.log"
+        starter = Interpreters(directory / "home")
+        self.node = NodeProcess(name, "bench.probed_voter", arguments, self.directory, log, starter, addresses[name])
+
+    async def start(self) -> None:
+        await self.node.start()
+        await self.node.ready(READY_S)
 
     async def measured(self) -> dict[str, Any]:
         """Return the probe's measurements since the previous call."""
@@ -81,7 +87,7 @@ class Bench:
         self.figures: dict[str, Any] = {"items": items}
 
     async def run(self) -> dict[str, Any]:
-        await asyncio.gather(*(voter.node.start() for voter in self.voters.values()))
+        await asyncio.gather(*(voter.start() for voter in self.voters.values()))
         try:
             leader = await self.leader()
             lagging = next(name for name in self.voters if name != leader)
@@ -127,7 +133,7 @@ class Bench:
         back = self.voters[lagging]
         await back.node.stop()
         began_s = time.monotonic()
-        await back.node.start()
+        await back.start()
         figures["start_s"] = round(time.monotonic() - began_s, 1)
         figures["start_cpu_s"] = (await back.measured())["cpu_s"]
 
@@ -165,7 +171,7 @@ class Bench:
         await lagging.node.stop()
 
         async def caught_up() -> None:
-            await lagging.node.start()
+            await lagging.start()
             # Reset the probe: the cost of start-up is measured separately.
             await lagging.measured()
             async with Client([lagging.node.url]) as other:
@@ -278,7 +284,6 @@ def main() -> int:
     parser.add_argument("--items", type=int, default=1_000_000, help="number of pending items (1,000,000)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    local_cluster.READY_S = READY_S
     with tempfile.TemporaryDirectory(prefix="ringraft-million-", ignore_cleanup_errors=True) as folder:
         figures = asyncio.run(Bench(Path(folder), options.items).run())
     if options.json:

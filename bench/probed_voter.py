@@ -157,7 +157,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     for name in ("--node-id", "--data-dir", "--bind", "--peers"):
         parser.add_argument(name, required=True)
-    parser.add_argument("--end-with-parent", type=int, help="ignored; LocalCluster passes it to every node")
+    parser.add_argument("--end-with-parent", type=int, help="ignored; the launcher passes it to every node")
     return uvloop.run(run(parser.parse_args()))
 
 

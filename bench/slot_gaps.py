@@ -23,9 +23,8 @@ from pathlib import Path
 
 from rich.console import Console
 
-from bench.cluster import run_command
+from bench.cluster import plan_nodes, run_command
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 
 # Items take from 0.8 to 1.2 times --item-s, so that the slots do not all end at once.
@@ -70,10 +69,10 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, flo
     of_worker = {"worker.slots": str(options.slots), "worker.allow_code": "true"}
     if options.gpu:
         of_worker["worker.capabilities"] = '{"gpus": [{"name": "declared", "vram_gb": 24}]}'
-    cluster = LocalCluster(directory, 3, 1, assignments={"auth.secret_file": str(secret)}, worker_assignments=of_worker)
+    cluster = plan_nodes(directory, 3, 1, secret, of_worker)
 
     async def ringraft(*arguments: str) -> None:
-        target = ("--addr", cluster.urls()[0], "--token-file", str(secret))
+        target = ("--addr", cluster.urls[0], "--token-file", str(secret))
         await run_command(*arguments, *target)
 
     async def played(count: int) -> None:
@@ -81,8 +80,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, flo
             while times.read_text().count("\n") < count:  # noqa: ASYNC110
                 await asyncio.sleep(0.2)
 
-    await cluster.start()
-    try:
+    async with cluster.running():
         await ringraft("game", "add", str(write_game(directory, times, options)))
         models = []
         for name in ("first.pt", "second.pt"):
@@ -91,14 +89,12 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, flo
             models.append({"config": "sleeper_2p", "model": hashlib.sha256(weights).hexdigest()})
         items = options.slots * (options.rounds + 1)
         campaign = {"work_type": "selfplay", "config": {"board_type": "sleeper"}, "target": items, "item_units": 1}
-        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
+        async with Client(cluster.urls, token=token, timeout_s=30) as client:
             await client.post("/models", models[0])
             await client.post("/campaigns", campaign)
             await played((items - options.slots) // 2)
             await client.post("/models", models[1])
             await played(items)
-    finally:
-        await cluster.stop()
     lines = (line.replace(",", ".").split() for line in times.read_text().splitlines())
     return summarize([(float(start), float(end)) for start, end in lines], options.slots)
 

@@ -30,9 +30,8 @@ from typing import Any
 import yaml
 from rich.console import Console
 
-from bench.cluster import run_command
+from bench.cluster import plan_nodes, run_command
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client, Queue
 
 ROOT = Path(__file__).parent.parent
@@ -76,24 +75,15 @@ async def started(directory: Path, slots: int) -> AsyncIterator[tuple[Client, Ca
     secret = directory / "secret"
     secret.touch(0o600)
     secret.write_text(token := secrets.token_hex(24))
-    cluster = LocalCluster(
-        directory,
-        voters=3,
-        workers=1,
-        assignments={"auth.secret_file": str(secret)},
-        worker_assignments={"worker.slots": str(slots), "worker.allow_code": "true"},
-    )
+    cluster = plan_nodes(directory, 3, 1, secret, {"worker.slots": str(slots), "worker.allow_code": "true"})
 
     async def add_game(game: Path) -> None:
-        target = ("--addr", cluster.urls()[0], "--token-file", str(secret))
+        target = ("--addr", cluster.urls[0], "--token-file", str(secret))
         await run_command("game", "add", str(game), *target)
 
-    await cluster.start()
-    try:
-        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
+    async with cluster.running():
+        async with Client(cluster.urls, token=token, timeout_s=30) as client:
             yield client, add_game
-    finally:
-        await cluster.stop()
 
 
 def sleeping_game(directory: Path, name: str, options: argparse.Namespace) -> Path:

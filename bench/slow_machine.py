@@ -20,9 +20,8 @@ from pathlib import Path
 
 from rich.console import Console
 
-from bench.cluster import run_command
+from bench.cluster import plan_nodes, run_command
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 from ringraft.client.nodes import Nodes
 
@@ -65,18 +64,15 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, flo
     (secret := directory / "secret").touch(0o600)
     secret.write_text(token := secrets.token_hex(24))
     of_worker = {"worker.slots": "4", "worker.allow_code": "true"}
-    cluster = LocalCluster(directory, 1, 2, assignments={"auth.secret_file": str(secret)}, worker_assignments=of_worker)
-    await cluster.start()
+    cluster = plan_nodes(directory, 1, 2, secret, of_worker)
     found = {}
-    try:
-        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
+    async with cluster.running():
+        async with Client(cluster.urls, token=token, timeout_s=30) as client:
             for number, (case, attempts) in enumerate(CASES.items()):
                 game = write_game(directory / f"sleep{number}", attempts, options)
-                await run_command("game", "add", str(game), "--addr", cluster.urls()[0], "--token-file", str(secret))
+                await run_command("game", "add", str(game), "--addr", cluster.urls[0], "--token-file", str(secret))
                 await (Nodes(client).drain if case == "alone" else Nodes(client).undrain)("w2")
                 found[f"{case}_s"] = await loop_s(client, game.name)
-    finally:
-        await cluster.stop()
     return found
 
 

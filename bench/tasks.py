@@ -35,10 +35,10 @@ import psutil
 from rich.console import Console
 
 from bench import task_peers
-from bench.cluster import run_command
+from bench.cluster import plan_nodes, run_command
 from bench.task_peers import KINDS, PAUSE_S, PROGRAM, WARM_UP_ITEMS
+from chaos.live.processes import Nodes
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 
 PEERS = ("xargs", "hyperqueue", "dask", "ray")
@@ -135,22 +135,22 @@ class Driver:
                     return
 
 
-def cpu_s(cluster: LocalCluster) -> dict[str, float]:
+def cpu_s(cluster: Nodes) -> dict[str, float]:
     """The CPU time used so far by the voters, the worker, and the worker's descendants."""
 
     def used(process: psutil.Process) -> float:
         return float(sum(process.cpu_times()[:4]))
 
-    worker = psutil.Process(cluster.worker_nodes()[0].pid)
+    worker = psutil.Process(cluster.workers[0].pid)
     return {
-        "voters": sum(used(psutil.Process(node.pid)) for node in cluster.voter_nodes()),
+        "voters": sum(used(psutil.Process(node.pid)) for node in cluster.voters),
         "worker": used(worker),
         "programs": sum(map(used, worker.children(recursive=True))),
     }
 
 
 async def measure_rate(
-    cluster: LocalCluster, run_items: Callable[[int], Awaitable[float]], options: argparse.Namespace
+    cluster: Nodes, run_items: Callable[[int], Awaitable[float]], options: argparse.Namespace
 ) -> dict[str, Any]:
     await run_items(min(WARM_UP_ITEMS, options.items))
     before, count = cpu_s(cluster), options.items * options.rounds
@@ -165,17 +165,10 @@ async def measure_ringraft(directory: Path, options: argparse.Namespace) -> dict
     secret.touch(0o600)
     secret.write_text(token := secrets.token_hex(24))
     settings = {"slots": str(options.slots), "executors": json.dumps(EXECUTORS), "allow_code": "true"}
-    cluster = LocalCluster(
-        directory,
-        voters=3,
-        workers=1,
-        assignments={"auth.secret_file": str(secret)},
-        worker_assignments={f"worker.{name}": value for name, value in settings.items()},
-    )
-    await cluster.start()
-    try:
-        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
-            driver = Driver(client, directory, ("--addr", ",".join(cluster.urls()), "--token-file", str(secret)))
+    cluster = plan_nodes(directory, 3, 1, secret, {f"worker.{name}": value for name, value in settings.items()})
+    async with cluster.running():
+        async with Client(cluster.urls, token=token, timeout_s=30) as client:
+            driver = Driver(client, directory, ("--addr", ",".join(cluster.urls), "--token-file", str(secret)))
             for kind in options.only or (*RATES, "generation"):
                 if kind == "generation":
                     found[kind] = await driver.loop(options.generations)
@@ -184,8 +177,6 @@ async def measure_ringraft(directory: Path, options: argparse.Namespace) -> dict
                     found[kind]["single_s"] = [await driver.single(kind) for _ in range(options.singles)]
                 else:
                     found[kind] = await measure_rate(cluster, partial(driver.array, kind), options)
-    finally:
-        await cluster.stop()
     return found
 
 

@@ -10,7 +10,8 @@ import psutil
 import pytest
 
 from chaos.live import namespaces
-from chaos.live.processes import ForkServer, Nodes
+from chaos.live.processes import Nodes
+from chaos.live.starters import ForkServer, Interpreters
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.ports import BLOCK_PORTS, free_ports
 from tests.sandbox import ROOT, _environment
@@ -88,13 +89,18 @@ def test_tests_find_no_host_list_context_or_variable_of_the_user(user, tmp_path)
     run_pytest(tmp_path, USES_A_CLUSTER)
 
 
-async def test_the_nodes_of_demos_and_benchmarks_get_nothing_of_the_user(user, tmp_path):
+async def test_the_nodes_of_demos_get_nothing_of_the_user(user, tmp_path):
     cluster = LocalCluster(tmp_path / "cluster", voters=1, workers=0)
     await cluster.start()
     try:
         assert_is_isolated(cluster.nodes["n1"].pid)
     finally:
         await cluster.stop()
+
+
+async def test_the_nodes_of_benchmarks_get_nothing_of_the_user(user, tmp_path):
+    async with Nodes.plan(tmp_path, 1, Interpreters(tmp_path / "nodes-home"), {}).running() as nodes:
+        assert_is_isolated(nodes.nodes["n1"].pid)
 
 
 async def test_the_nodes_of_fault_runs_get_nothing_of_the_user(user, tmp_path):

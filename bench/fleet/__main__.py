@@ -32,14 +32,17 @@ from bench.cluster import Cluster, run_command
 from bench.fleet import game
 from bench.fleet.meter import Meter, loopback_bytes
 from chaos.live import object_store
+from chaos.live.processes import NodeProcess
+from chaos.live.starters import Interpreters
 from chaos.machine import machine_line
-from ringraft.cli.demo.local_cluster import LocalNode, usable_cpus
+from ringraft.cli.demo.local_cluster import usable_cpus
 
 LIGHT_MAX: Final = 5000
 LIGHT_PER_PROCESS: Final = 1000
 ENROLLED_BY_DEFAULT: Final = 2048
 WARM_UP_S_MAX: Final = 150.0
 READ_S: Final = 15.0
+READY_S = 120.0
 JOINING_STALL_S: Final = 180.0
 WORKERS_NICE: Final = 5
 VOTERS_NICE: Final = -15
@@ -64,7 +67,7 @@ class Run:
         self._journal = directory / "journal"
         self._options = options
         self._progress = progress
-        self._processes: list[LocalNode] = []
+        self._processes: list[NodeProcess] = []
 
     async def measure(self) -> dict[str, Any]:
         options, cluster, folder = self._options, self._cluster, self._directory / game.NAME
@@ -122,7 +125,7 @@ class Run:
                 f"--config={os.devnull}",
             ]
             words += [f"--set={setting}" for setting in settings]
-            self._processes.append(LocalNode(directory.name, ("ringraft.cli.worker", *words), directory))
+            self._add_process("ringraft.cli.worker", words, directory)
         for number, first in enumerate(range(0, options.light, LIGHT_PER_PROCESS)):
             directory = self._directory / f"light{number}"
             words = [
@@ -132,15 +135,22 @@ class Run:
             ]
             words += [f"--count={min(LIGHT_PER_PROCESS, options.light - first)}", f"--slots={options.slots}"]
             words += [f"--item-s={options.item_s}", *(["--prints"] if options.prints else [])]
-            self._processes.append(LocalNode(directory.name, ("bench.fleet.light", *words), directory))
+            self._add_process("bench.fleet.light", words, directory)
         starting = asyncio.Semaphore(usable_cpus())  # More imports at once would take the voters' processors.
 
-        async def start(process: LocalNode) -> None:
+        async def start(process: NodeProcess) -> None:
             async with starting:
                 await process.start()
+                await process.ready(READY_S)
             _set_priority(process.pid, WORKERS_NICE)
 
         await asyncio.gather(self._wait_joined(), *map(start, self._processes))
+
+    def _add_process(self, module: str, arguments: list[str], directory: Path) -> None:
+        directory.mkdir(mode=0o700)
+        log = directory.with_suffix(".log")
+        starter = Interpreters(self._directory / "home")
+        self._processes.append(NodeProcess(directory.name, module, arguments, directory, log, starter))
 
     async def _wait_joined(self) -> None:
         total, joined, grown_s = self._options.workers + self._options.light, 0, time.monotonic()
@@ -156,7 +166,7 @@ class Run:
 
     def _check_processes(self) -> None:
         for one in self._processes:
-            if one.process is not None and not one.is_running:
+            if one.exit_code is not None:
                 raise RuntimeError(f"{one.node_id} has exited: {one.log_tail()}")
 
     async def _wait(self, what: str, duration_s: float, meter: Meter | None = None) -> None:

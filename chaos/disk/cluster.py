@@ -19,7 +19,8 @@ from typing import Any, Protocol
 from chaos.disk.load import Ledger, Load
 from chaos.disk.record import Results
 from chaos.disk.votes import Votes
-from chaos.live.processes import ForkServer, Nodes, NotReady
+from chaos.live.processes import Nodes
+from chaos.live.starters import ForkServer, NotReady
 from chaos.live.volume import Volume
 from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.segment import Unreadable

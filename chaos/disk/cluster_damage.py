@@ -22,7 +22,8 @@ from pathlib import Path
 from chaos.disk.cluster import POLL_S, SETTLE_S, Cluster
 from chaos.disk.recovery import copied, recover_state
 from chaos.live.datadir import wipe
-from chaos.live.processes import NodeProcess, NotReady
+from chaos.live.processes import NodeProcess
+from chaos.live.starters import NotReady
 from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.hard_state import MARK_NAME, VOTE_NAME

@@ -7,6 +7,7 @@ others keep serving. Its acknowledged writes must be present after the restart.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 import signal
@@ -151,5 +152,5 @@ async def stopped(pid: int) -> None:
 
 async def ended(node: NodeProcess, within_s: float) -> None:
     """Wait up to ``within_s`` for the node to exit."""
-    if node.ended is not None:
-        await asyncio.wait([node.ended], timeout=within_s)
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(node.wait(), within_s)

@@ -1,9 +1,8 @@
-"""A fork server for nodes. It imports the package once, so restarts are fast.
+"""A process that imports the package once, and forks a child for each request. ``starters.ForkServer`` is its client.
 
-``processes.ForkServer`` starts it. It reads one JSON request per line on stdin and responds on stdout. ``{"start":
-[arguments], "kind": "voter", "out": path, "log": path, "groups": [paths], "held": false}`` returns ``{"started":
-pid}``. A held node waits for SIGCONT, and ``groups`` are the control groups that the node joins first. A node's exit is
-reported as ``{"ended": pid, "code": exit code or -signal}``. All nodes end with the server.
+Standard input is a socket. A request is a ``Request`` as JSON, with three descriptors: the child's stdout, its stderr,
+and a status pipe. The server writes the child's pid to that pipe, and later its exit code. When the socket closes, the
+server kills the remaining children and exits.
 
 ``--mutant`` names a bug from ``chaos.mutants`` to plant in every node. ``--package`` is a directory whose ``ringraft``
 is used instead of this checkout's. ``--prepare`` is a module whose function ``prepare`` runs before the first fork.
@@ -19,69 +18,98 @@ import os
 import runpy
 import select
 import signal
+import socket
 import sys
+import tempfile
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
+
+REQUEST_BYTES_MAX = 200_000
+NUMBER_BYTES = 4
+"""The size of a pid or an exit code in the status pipe."""
 
 
-def serve() -> None:
-    """Serve requests until stdin is closed."""
-    wakes, woken = os.pipe()
-    os.set_blocking(woken, False)
-    signal.set_wakeup_fd(woken)
+class Request(NamedTuple):
+    """What a child runs. By default it has the server's working directory and environment."""
+
+    command: Sequence[str]
+    """A module and its arguments, as for ``python -m``."""
+    cwd: str | None = None
+    environment: Mapping[str, str] | None = None
+    groups: Sequence[str] = ()
+    """The directories of the control groups that the child joins first."""
+    is_held: bool = False
+    """Whether the child waits for SIGCONT before it runs."""
+
+
+def serve() -> Request:
+    """Fork a child for each request. Returns only in a child."""
+    requests = socket.socket(fileno=0)
+    wakeup_read, wakeup_write = os.pipe()
+    os.set_blocking(wakeup_write, False)
+    signal.set_wakeup_fd(wakeup_write)
     signal.signal(signal.SIGCHLD, lambda *_: None)
-    running: set[int] = set()
-    buffer = b""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    status_pipes: dict[int, int] = {}
     while True:
-        ready = select.select([0, wakes], [], [])[0]
-        if wakes in ready:
-            os.read(wakes, 4096)
-            _report_exits(running)
-        if 0 in ready:
-            part = os.read(0, 65536)
-            if not part:
-                break
-            *lines, buffer = (buffer + part).split(b"\n")
-            for line in lines:
-                running.add(_start(json.loads(line)))
-    for pid in running:
-        os.kill(pid, signal.SIGKILL)
-
-
-def _report_exits(running: set[int]) -> None:
-    for pid in list(running):
-        done, status = os.waitpid(pid, os.WNOHANG)
-        if done:
-            running.discard(pid)
-            _respond({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
-
-
-def _respond(message: dict[str, Any]) -> None:
-    os.write(1, json.dumps(message).encode() + b"\n")
-
-
-def _start(request: dict[str, Any]) -> int:
-    parent = os.getpid()
-    pid = os.fork()
-    if pid:
-        _respond({"started": pid})
-        return pid
+        readable, _, _ = select.select([requests.fileno(), wakeup_read], [], [])
+        if wakeup_read in readable:
+            os.read(wakeup_read, 4096)
+            _report_exits(status_pipes)
+            continue
+        message, descriptors, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
+        if not message:
+            for pid in status_pipes:
+                os.kill(pid, signal.SIGKILL)
+            requests.close()
+            sys.exit()
+        out, errors, status = descriptors
+        pid = os.fork()
+        if pid == 0:
+            break
+        status_pipes[pid] = status
+        _write_number(status, pid)
+        os.close(out)
+        os.close(errors)
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    out = os.open(request["out"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    requests.detach()
     null = os.open(os.devnull, os.O_RDONLY)
-    for group in request["groups"]:
-        Path(group, "cgroup.procs").write_text("0")
-    for source, target in ((null, 0), (out, 1), (log, 2)):
+    for source, target in ((null, 0), (out, 1), (errors, 2)):
         os.dup2(source, target)
-    os.closerange(3, 256)
-    sys.argv = [f"ringraft-{request['kind']}", *request["start"], "--end-with-parent", str(parent)]
-    if request["held"]:
+    for descriptor in (null, wakeup_read, wakeup_write, *descriptors, *status_pipes.values()):
+        os.close(descriptor)
+    return Request(*json.loads(message))
+
+
+def _report_exits(status_pipes: dict[int, int]) -> None:
+    for pid in list(status_pipes):
+        has_ended, status = os.waitpid(pid, os.WNOHANG)
+        if has_ended:
+            _write_number(status_pipes[pid], os.waitstatus_to_exitcode(status))
+            os.close(status_pipes.pop(pid))
+
+
+def _write_number(descriptor: int, number: int) -> None:
+    with contextlib.suppress(BrokenPipeError):
+        os.write(descriptor, number.to_bytes(NUMBER_BYTES, signed=True))
+
+
+def _run_child(request: Request) -> None:
+    for group in request.groups:
+        Path(group, "cgroup.procs").write_text("0")
+    if request.cwd is not None:
+        os.chdir(request.cwd)
+    if request.environment is not None:
+        os.environ.clear()
+        os.environ.update(request.environment)
+        tempfile.tempdir = None
+    if request.is_held:
         os.kill(os.getpid(), signal.SIGSTOP)
-    # The entry points are the same in every release, unlike the modules behind them.
-    runpy.run_module(f"ringraft.cli.{request['kind']}", run_name="__main__")
-    raise AssertionError("the entry point exits")
+    sys.argv = list(request.command)
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 
 
 def main() -> None:
@@ -101,7 +129,7 @@ def main() -> None:
     if options.mutant:
         planted = importlib.import_module("chaos.mutants.catalogue").MUTANTS[options.mutant].planted()
     with planted:
-        serve()
+        _run_child(serve())
 
 
 if __name__ == "__main__":

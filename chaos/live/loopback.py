@@ -14,7 +14,8 @@ from chaos.live.clocks import Clock
 from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.groups import Groups
 from chaos.live.network import Network
-from chaos.live.processes import ForkServer, NodeProcess, Nodes
+from chaos.live.processes import NodeProcess, Nodes
+from chaos.live.starters import ForkServer
 from chaos.live.volume import Volume
 from chaos.live.volume import folder as temporary_folder
 
@@ -104,7 +105,7 @@ class Loopback:
             for name, node in self._nodes.nodes.items():
                 self._clocks[name] = clock = Clock(name, folder)
                 own = ForkServer(setup.mutant, variables=clock.variables())
-                node.fork_server = await self._stack.enter_async_context(own)
+                node.starter = await self._stack.enter_async_context(own)
         first = {}
         for name in setup.voter_names if setup.first_build is not None else ():
             variables = self._clocks[name].variables() if name in self._clocks else {}

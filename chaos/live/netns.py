@@ -22,7 +22,8 @@ from chaos.live.groups import Groups
 from chaos.live.loopback import pause
 from chaos.live.namespaces import own_namespace, set_namespace
 from chaos.live.network import CLIENT, Network
-from chaos.live.processes import ForkServer, NodeProcess, Nodes, node_process
+from chaos.live.processes import NodeProcess, Nodes, node_process
+from chaos.live.starters import ForkServer
 from chaos.live.volume import Volume, enter_mount_namespace
 from chaos.live.volume import folder as temporary_folder
 

@@ -299,8 +299,8 @@ class ClusterUnderTest:
             async with self.starting:
                 expected_until_s = self._exit_expected_until_s(name)
                 is_kept_down = self.is_down(name) or expected_until_s == math.inf
-                if node.ended is not None and not node.is_running and not is_kept_down:
-                    code = node.ended.result()
+                code = node.exit_code
+                if code is not None and not is_kept_down:
                     is_ours = node.was_killed and code == -signal.SIGKILL
                     if not is_ours and now_s() > expected_until_s:
                         self.failures.append(f"{name} exited unexpectedly with code {code}: {node.log_tail()}")

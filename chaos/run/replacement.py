@@ -24,7 +24,8 @@ import click
 from chaos.checkers import logs
 from chaos.checkers.history import Violation
 from chaos.live import object_store
-from chaos.live.processes import ForkServer, NodeProcess, Nodes, NotReady, node_process
+from chaos.live.processes import NodeProcess, Nodes, node_process
+from chaos.live.starters import ForkServer, NotReady
 from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.members import join
 from chaos.run.final_reads import NotSettled, wait_serving

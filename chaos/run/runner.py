@@ -23,7 +23,8 @@ from chaos.live.builds import NO_HISTORY, has_history, last_release
 from chaos.live.environment import Ability, Environment, Setup, Unsupported, why_unsupported
 from chaos.live.loopback import Loopback
 from chaos.live.netns import Netns
-from chaos.live.processes import READY_S, NotReady
+from chaos.live.processes import READY_S
+from chaos.live.starters import NotReady
 from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import ClusterUnderTest, ExpectedFailure, now_s
 from chaos.nemesis.members import Replace

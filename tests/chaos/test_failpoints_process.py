@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests import forking
-from tests.node.processes import VoterProcess, free_ports
+from tests.integration.cluster import voter_process
+from tests.node.processes import free_ports
 
 
 def run_voter(directory: Path, failpoint: str) -> tuple[int, str]:
@@ -26,7 +27,7 @@ def run_voter(directory: Path, failpoint: str) -> tuple[int, str]:
 def test_a_voter_killed_at_its_first_start_starts_again(tmp_path: Path, point: str) -> None:
     code, _ = run_voter(tmp_path, f"{point}:1:kill")
     assert code == -signal.SIGKILL
-    voter = VoterProcess(tmp_path, "n1", f"127.0.0.1:{free_ports(1)[0]}")
+    voter = voter_process(tmp_path, "n1", f"127.0.0.1:{free_ports(1)[0]}")
     voter.start()
     try:
         voter.wait_ready()

@@ -8,7 +8,6 @@ import os
 import select
 import signal
 import ssl
-import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +18,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from chaos.live.processes import NodeProcess
+from chaos.live.starters import POLL_S
 from tests import forking
 from tests.forking import clean_environment
 from tests.node.processes import ROOT, free_ports, with_timers
@@ -109,7 +110,7 @@ def call(
 
 
 class Process:
-    """One node's process."""
+    """A ``NodeProcess`` with blocking methods. Changes of ``command`` and ``build`` apply from the next start."""
 
     def __init__(
         self,
@@ -128,43 +129,43 @@ class Process:
         self.build = ROOT
         """The directory that contains the ``ringraft`` package to run."""
         self._environment = clean_environment() | dict(environment or {})
-        self._directory = directory
-        self._popen: forking.Forked | subprocess.Popen[str] | None = None
+        self._node: NodeProcess | None = None
 
     @property
     def alive(self) -> bool:
-        return self._popen is not None and self._popen.poll() is None
+        return self._node is not None and self._node.is_running
+
+    @property
+    def pid(self) -> int:
+        return self._node.pid
 
     def start(self) -> Process:
-        with self._errors.open("a") as errors:
-            self._popen = forking.start(self.command, errors, cwd=self.build, environment=self._environment)
+        module, *arguments = self.command
+        starter = forking.SandboxStarter(self.build, self._environment)
+        node = NodeProcess(self.node_id, module, arguments, self.data_dir, self._errors, starter)
+        node.start_blocking()
+        self._node = node
         return self
 
     def wait_ready(self) -> Process:
-        assert self._popen is not None
-        assert self._popen.stdout is not None
-        line = self._popen.stdout.readline()
-        assert line, f"{self.node_id} exited with {self._popen.wait()}: {self.errors()}"
-        self.ready = json.loads(line)
-        self.url = self.ready["url"]
+        eventually(lambda: self._node.is_ready or not self.alive, poll_s=POLL_S, describe=self.errors)
+        ready = self._node.ready_line()
+        assert ready, f"{self.node_id} exited with {self.wait()}: {self.errors()}"
+        self.ready = ready
+        self.url = ready["url"]
         return self
 
     def signal(self, number: signal.Signals) -> None:
-        assert self._popen is not None
-        self._popen.send_signal(number)
+        self._node.signal(number)
 
     def wait(self, timeout_s: float = HANG_S) -> int:
         """Wait for the process to exit and return its exit code."""
-        assert self._popen is not None
-        code = self._popen.wait(timeout=timeout_s)
-        if self._popen.stdout is not None:
-            self._popen.stdout.close()
-        return code
+        return self._node.child.wait(timeout_s)
 
     def kill(self) -> None:
-        if self._popen is not None:
-            self._popen.send_signal(signal.SIGCONT)
-            self._popen.kill()
+        if self._node is not None:
+            self._node.signal(signal.SIGCONT)
+            self._node.kill()
             self.wait()
 
     def terminate(self) -> int:
@@ -173,6 +174,21 @@ class Process:
 
     def errors(self) -> str:
         return self._errors.read_text()[-4000:] if self._errors.exists() else ""
+
+
+def voter_process(
+    directory: Path,
+    node_id: str,
+    bind: str,
+    peers: str | None = None,
+    *flags: str,
+    environment: Mapping[str, str] | None = None,
+) -> Process:
+    """Configure a voter that keeps its data in ``directory / node_id``."""
+    arguments = ["--node-id", node_id, "--bind", bind, "--data-dir", str(directory / node_id)]
+    if peers is not None:
+        arguments += ["--peers", peers]
+    return Process(directory, "ringraft.cli.voter", node_id, *arguments, *flags, environment=environment)
 
 
 def refused_start(module: str, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
@@ -205,11 +221,10 @@ class Cluster:
         self.nodes: dict[str, Process] = {}
         for i, port in enumerate(self.ports):
             name = f"n{i + 1}"
-            self.nodes[name] = Process(
-                directory, "ringraft.cli.voter", name, "--node-id", name, "--bind", f"127.0.0.1:{port}",
-                "--data-dir", str(directory / name), "--peers", self.peers, *with_timers(flags), *own_flags(name),
-                environment=environment,
-            )  # fmt: skip
+            words = (*with_timers(flags), *own_flags(name))
+            self.nodes[name] = voter_process(
+                directory, name, f"127.0.0.1:{port}", self.peers, *words, environment=environment
+            )
 
     def start(self) -> Cluster:
         for node in self.nodes.values():

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.demo.local_cluster import LocalCluster
+from chaos.live.processes import Nodes
+from chaos.live.starters import Interpreters
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
 from ringraft.training.builtin import linear
@@ -42,10 +43,11 @@ def undisturbed(directory: Path) -> dict[str, Any]:
 @pytest.mark.timeout(300)
 async def test_killing_nodes_does_not_change_the_cmaes_result(tmp_path: Path) -> None:
     expected = undisturbed(tmp_path)
-    cluster = LocalCluster(tmp_path, 3, 2, worker_assignments={"worker.slots": "1"})
-    await cluster.start()
-    try:
-        async with Client(cluster.urls()) as client:
+    cluster = Nodes.plan(
+        tmp_path, 3, Interpreters(tmp_path / "home"), {}, workers=2, worker_settings={"worker.slots": "1"}
+    )
+    async with cluster.running():
+        async with Client(cluster.urls) as client:
             await leader(client)
             started = await client.post("/cmaes/start", REQUEST, key="one")
 
@@ -56,13 +58,11 @@ async def test_killing_nodes_does_not_change_the_cmaes_result(tmp_path: Path) ->
 
             for generation in range(REQUEST["generations"]):
                 await until(partial(has_reached, generation))
-                worker = cluster.worker_nodes()[generation % 2]
+                worker = cluster.workers[generation % 2]
                 for node in (cluster.nodes[await leader(client)], worker):
                     node.kill()
-                    assert node.process is not None
-                    await node.process.wait()
+                    await node.wait()
                     await node.start()
+                    await node.ready()
             found = await until(partial(has_reached, REQUEST["generations"]))
             assert {name: found[name] for name in COMPARED_FIELDS} == {name: expected[name] for name in COMPARED_FIELDS}
-    finally:
-        await cluster.stop()

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.demo.local_cluster import LocalCluster
+from chaos.live.processes import Nodes
+from chaos.live.starters import Interpreters
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
 from tests.waiting import until
@@ -41,10 +42,11 @@ async def beaten(client: Client, candidate: str, opponent: str) -> dict[str, Any
 @pytest.mark.long
 @pytest.mark.timeout(1500)
 async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, 3, 2, worker_assignments={"worker.slots": "1"})
-    await cluster.start()
-    try:
-        async with Client(cluster.urls()) as client:
+    cluster = Nodes.plan(
+        tmp_path, 3, Interpreters(tmp_path / "home"), {}, workers=2, worker_settings={"worker.slots": "1"}
+    )
+    async with cluster.running():
+        async with Client(cluster.urls) as client:
             await leader(client)
             games = {"board_type": "hex5", "simulations": 8}
             await client.post("/campaigns", {"work_type": "selfplay", "config": games, "item_units": 20})
@@ -52,11 +54,11 @@ async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tm
             learned = {"board_type": "hex5", "epochs": 5, "judge": JUDGE}
             await client.post("/campaigns", {"work_type": "training", "config": learned, "training": rule})
             first = await until(lambda: best(client, 1))
-            for node in (cluster.nodes[await leader(client)], cluster.worker_nodes()[0]):
+            for node in (cluster.nodes[await leader(client)], cluster.workers[0]):
                 node.kill()
-                assert node.process is not None
-                await node.process.wait()
+                await node.wait()
                 await node.start()
+                await node.ready()
             # The gate promotes an equal model one time in ten, so a match of its own judges each promotion.
             last, score = first, {"low": 0.0}
             for _ in range(PROMOTIONS_MAX):
@@ -69,5 +71,3 @@ async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tm
             trainings = [item["config"].get("model") for item in await items(client, "training")]
             assert with_model >= {None, first["model"]}, "the best model plays"
             assert trainings[0] is None and first["model"] in trainings, "training continues from the best model"
-    finally:
-        await cluster.stop()

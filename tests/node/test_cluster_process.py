@@ -13,17 +13,18 @@ import psutil
 import pytest
 
 from tests import forking
-from tests.node.agreement import agree
+from tests.integration.cluster import refused_start, voter_process
+from tests.node.async_cluster import AsyncCluster, agree
 from tests.node.items import ITEM, add, held
-from tests.node.processes import Cluster, VoterProcess, free_ports
-from tests.waiting import HANG_S, LONG_POLL_S, WAKE_S, until
+from tests.node.processes import free_ports
+from tests.waiting import LONG_POLL_S, WAKE_S, until
 
 
 async def test_three_voters_elect_a_leader_and_take_writes_anywhere(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         for node_id, voter in cluster.voters.items():
             assert voter.ready == {
-                "event": "ready", "node_id": node_id, "url": voter.url, "pid": voter.process.pid,
+                "event": "ready", "node_id": node_id, "url": voter.url, "pid": voter.pid,
             }  # fmt: skip
             assert stat.S_IMODE(voter.data_dir.stat().st_mode) == 0o700
         leader = await cluster.leader()
@@ -44,7 +45,7 @@ async def test_three_voters_elect_a_leader_and_take_writes_anywhere(tmp_path):
 
 
 async def test_killing_the_leader_loses_no_acknowledged_write(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         survivors = [node_id for node_id in cluster.voters if node_id != leader]
         acknowledged, done = set(), asyncio.Event()
@@ -74,7 +75,7 @@ async def test_killing_the_leader_loses_no_acknowledged_write(tmp_path):
 
 
 async def test_killing_all_and_restarting_them_keeps_every_acknowledged_write(tmp_path):
-    async with Cluster(tmp_path, "--set", "raft.snapshot_entries=100") as cluster:
+    async with AsyncCluster(tmp_path, "--set", "raft.snapshot_entries=100") as cluster:
         await cluster.leader()
         keys = [f"k{number}" for number in range(300)]
         adds = (partial(add, cluster, f"n{number % 3 + 1}", key) for number, key in enumerate(keys))
@@ -93,10 +94,10 @@ async def test_killing_all_and_restarting_them_keeps_every_acknowledged_write(tm
 
 
 async def test_sigterm_transfers_leadership_and_exits_with_0(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         survivors = [node_id for node_id in cluster.voters if node_id != leader]
-        assert cluster.voters[leader].stop() == 0
+        assert cluster.voters[leader].terminate() == 0
         assert await cluster.leader(survivors) in survivors
         assert await add(cluster, survivors[0], "after")
 
@@ -107,7 +108,7 @@ async def test_sigterm_transfers_leadership_and_exits_with_0(tmp_path):
 
 
 async def test_a_waiting_claim_at_a_follower_survives_the_leaders_death(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         first, second = (node_id for node_id in cluster.voters if node_id != leader)
         claiming = asyncio.create_task(cluster.post(first, "/work/claim", {"node_id": "w1", "wait_s": LONG_POLL_S}))
@@ -123,7 +124,7 @@ async def test_a_waiting_claim_at_a_follower_survives_the_leaders_death(tmp_path
 
 
 async def test_a_waiting_claim_ends_with_its_client_through_any_node(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         follower = next(node_id for node_id in cluster.voters if node_id != leader)
 
@@ -147,7 +148,7 @@ async def test_a_waiting_claim_ends_with_its_client_through_any_node(tmp_path):
 
 
 async def test_a_waiting_claim_ends_cleanly_when_its_leader_stops(tmp_path):
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         other = next(node_id for node_id in cluster.voters if node_id != leader)
         claiming = asyncio.create_task(cluster.post(leader, "/work/claim", {"node_id": "w1", "wait_s": LONG_POLL_S}))
@@ -156,7 +157,7 @@ async def test_a_waiting_claim_ends_cleanly_when_its_leader_stops(tmp_path):
             return (await cluster.get(leader, "/status"))["waiting_requests"] == 1
 
         await until(claims_waiting)
-        assert await asyncio.to_thread(cluster.voters[leader].stop) == 0
+        assert await asyncio.to_thread(cluster.voters[leader].terminate) == 0
         try:
             status, body = await claiming
         except aiohttp.ClientError:
@@ -169,7 +170,7 @@ async def test_a_cluster_with_a_secret_works_and_rejects_requests_without_it(tmp
     secret = tmp_path / "secret"
     secret.write_text("a-secret-of-more-than-sixteen-characters")
     secret.chmod(0o600)
-    async with Cluster(tmp_path, "--set", f"auth.secret_file={secret}") as cluster:
+    async with AsyncCluster(tmp_path, "--set", f"auth.secret_file={secret}") as cluster:
         leader = await cluster.leader()
         assert (await cluster.post("n1", "/work/add", ITEM))[0] == 401
         assert (await cluster.post("n1", "/nodes/heartbeat", {}))[0] == 401
@@ -187,7 +188,7 @@ async def test_a_cluster_with_a_secret_works_and_rejects_requests_without_it(tmp
 
 
 async def test_a_waiting_claim_gets_an_item_and_the_finished_item_is_archived(tmp_path):
-    voter = VoterProcess(
+    voter = voter_process(
         tmp_path, "n1", "127.0.0.1:0", None, "--set", "queue.retention_s=1", "--set", "lease.min_s=0.2"
     )
     voter.start()
@@ -222,43 +223,39 @@ async def test_a_waiting_claim_gets_an_item_and_the_finished_item_is_archived(tm
         await until(retired_and_archived)
         async with session.get(voter.url + "/work/history") as answer:
             assert [item["work_id"] for item in (await answer.json())["items"]] == ["parked"]
-    assert voter.stop() == 0
+    assert voter.terminate() == 0
 
 
 def test_a_second_signal_ends_at_once_and_a_restart_works(tmp_path):
-    voter = VoterProcess(tmp_path, "n1", "127.0.0.1:0")
+    voter = voter_process(tmp_path, "n1", "127.0.0.1:0")
     voter.start()
     voter.wait_ready()
-    process = voter.process
-    os.kill(process.pid, signal.SIGTERM)
-    os.kill(process.pid, signal.SIGTERM)
-    assert process.wait(timeout=HANG_S) in (0, 1)
+    os.kill(voter.pid, signal.SIGTERM)
+    os.kill(voter.pid, signal.SIGTERM)
+    assert voter.wait() in (0, 1)
     voter.kill()
     voter.start()
     voter.wait_ready()
-    assert voter.stop() == 0
+    assert voter.terminate() == 0
 
 
 def test_invalid_starts_are_refused_with_a_message(tmp_path):
-    first = VoterProcess(tmp_path, "n1", "127.0.0.1:0")
+    first = voter_process(tmp_path, "n1", "127.0.0.1:0")
     first.start()
     first.wait_ready()
     address = first.url.removeprefix("http://")
 
     def refused(voter, message):
-        code, out, errors = voter.run()
-        assert (code, out) == (2, ""), errors
-        assert message in errors
-        assert "Traceback" not in errors
+        assert message in refused_start(*voter.command)
 
-    refused(VoterProcess(tmp_path, "n9", address), "is in use")
+    refused(voter_process(tmp_path, "n9", address), "is in use")
     assert not (tmp_path / "n9").exists(), "a refused start leaves nothing behind"
-    refused(VoterProcess(tmp_path, "n1", "127.0.0.1:0"), "in use by another process")
-    assert first.stop() == 0
+    refused(voter_process(tmp_path, "n1", "127.0.0.1:0"), "in use by another process")
+    assert first.terminate() == 0
     before = (tmp_path / "n1" / "cluster.json").read_text()
     (tmp_path / "n1").rename(tmp_path / "n2")
-    refused(VoterProcess(tmp_path, "n2", "127.0.0.1:0"), "belongs to node n1")
-    refused(VoterProcess(tmp_path, "n3", f"0.0.0.0:{free_ports(1)[0]}"), "secret")
+    refused(voter_process(tmp_path, "n2", "127.0.0.1:0"), "belongs to node n1")
+    refused(voter_process(tmp_path, "n3", f"0.0.0.0:{free_ports(1)[0]}"), "secret")
     assert (tmp_path / "n2" / "cluster.json").read_text() == before
 
 
@@ -267,8 +264,7 @@ def test_the_error_for_a_used_port_names_the_port(tmp_path):
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        code, _, errors = VoterProcess(tmp_path, "n1", f"127.0.0.1:{port}").run()
-    assert code == 2
+        errors = refused_start(*voter_process(tmp_path, "n1", f"127.0.0.1:{port}").command)
     assert f"port {port}" in errors
 
 

@@ -7,19 +7,19 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.storage.segment import RECORD_BYTES, decode_header, scan
-from tests.node.agreement import agree
+from tests.integration.cluster import Process
+from tests.node.async_cluster import AsyncCluster, agree
 from tests.node.items import add, held
-from tests.node.processes import Cluster, VoterProcess
 from tests.waiting import leave_time_async, until
 
 ITEM_ID = "held-by-two"
 
 
-def newest_segment(voter: VoterProcess) -> Path:
+def newest_segment(voter: Process) -> Path:
     return max((voter.data_dir / "log").glob("journal-*.seg"))
 
 
-def damage_record(voter: VoterProcess, how: str) -> None:
+def damage_record(voter: Process, how: str) -> None:
     """Damage the record of the item. A record after it would prove that it was synced, so that one is zeroed."""
     path = newest_segment(voter)
     data = path.read_bytes()
@@ -35,7 +35,7 @@ def damage_record(voter: VoterProcess, how: str) -> None:
     path.write_bytes(damaged[how])
 
 
-def start(*voters: VoterProcess) -> None:
+def start(*voters: Process) -> None:
     for voter in voters:
         voter.start()
     for voter in voters:
@@ -58,7 +58,7 @@ def long(*values: object) -> object:
     ],
 )
 async def test_one_damaged_wal_loses_no_acknowledged_item(tmp_path: Path, how: str, starts: int, mode: str) -> None:
-    async with Cluster(tmp_path, "--set", f"consensus.mode={mode}") as cluster:
+    async with AsyncCluster(tmp_path, "--set", f"consensus.mode={mode}") as cluster:
         assert await until(lambda: add(cluster, "n1", "held-by-all"))
         await agree(cluster)
         leader = await cluster.leader()
@@ -94,7 +94,7 @@ async def test_one_damaged_wal_loses_no_acknowledged_item(tmp_path: Path, how: s
 
 @pytest.mark.parametrize("voters", [long(1), 3])
 async def test_voters_that_all_have_a_torn_tail_recover_unattended(tmp_path: Path, voters: int) -> None:
-    async with Cluster(tmp_path, voters=voters) as cluster:
+    async with AsyncCluster(tmp_path, voters=voters) as cluster:
         assert await until(lambda: add(cluster, "n1", "before"))
         await agree(cluster)
         for voter in cluster.voters.values():

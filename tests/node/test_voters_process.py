@@ -7,11 +7,11 @@ import shutil
 from pathlib import Path
 
 from tests import forking
-from tests.integration.cluster import FAST
-from tests.node.agreement import agree
+from tests.integration.cluster import FAST, refused_start, voter_process
+from tests.node.async_cluster import AsyncCluster, agree
 from tests.node.items import add, held
-from tests.node.processes import Cluster, VoterProcess, free_ports
-from tests.waiting import HANG_S, leave_time_async, until
+from tests.node.processes import free_ports
+from tests.waiting import leave_time_async, until
 
 
 async def cli(*words: str) -> tuple[int, str, str]:
@@ -21,7 +21,7 @@ async def cli(*words: str) -> tuple[int, str, str]:
 
 
 async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up(tmp_path: Path) -> None:
-    async with Cluster(tmp_path, *FAST) as cluster:
+    async with AsyncCluster(tmp_path, *FAST) as cluster:
         await cluster.leader()
         assert await add(cluster, "n1", "a")
         await agree(cluster)
@@ -56,7 +56,7 @@ async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up
 
 
 async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_emptied(tmp_path: Path) -> None:
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         await cluster.leader()
         for number in range(20):
             assert await add(cluster, "n1", f"w{number}")
@@ -67,8 +67,7 @@ async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_empt
         data = bytearray(segment.read_bytes())
         data[len(data) // 3] ^= 0x10
         segment.write_bytes(bytes(data))
-        code, _, stderr = broken.run()
-        assert code == 2
+        stderr = refused_start(*broken.command)
         assert "damaged at offset" in stderr
         shutil.rmtree(broken.data_dir)
         broken.start()
@@ -78,12 +77,12 @@ async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_empt
 
 
 async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path: Path) -> None:
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         leader = await cluster.leader()
         assert await add(cluster, "n1", "a")
         address = f"127.0.0.1:{free_ports(1)[0]}"
         known = cluster.voters["n1"].url.removeprefix("http://")
-        joining = VoterProcess(tmp_path, "n4", address, None, "--join", known)
+        joining = voter_process(tmp_path, "n4", address, None, "--join", known)
         cluster.voters["n4"] = joining
         joining.start()
         joining.wait_ready()
@@ -98,12 +97,9 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         code, _, stderr = await cli("node", "members", "remove", leader, "--addr", known)
         assert (code, stderr) == (0, f"{leader} was removed\n")
         left = cluster.voters.pop(leader)
-        assert left.process is not None
-        assert await asyncio.to_thread(left.process.wait, HANG_S) == 0
-        left.kill()
+        assert await asyncio.to_thread(left.wait) == 0
         assert "was removed from the cluster" in left.errors()
-        code, _, stderr = left.run()
-        assert code == 2
+        stderr = refused_start(*left.command)
         assert f"{leader} was removed from its cluster" in stderr
         assert await until(lambda: add(cluster, "n4", "b"))
         await agree(cluster)
@@ -120,7 +116,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
 
 
 async def test_two_of_three_voters_bootstrap_a_cluster_and_the_third_joins_later(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, "--set", "raft.formation_wait_ms=300")
+    cluster = AsyncCluster(tmp_path, "--set", "raft.formation_wait_ms=300")
     late = cluster.voters.pop("n3")
     async with cluster:
         await cluster.leader()
@@ -133,7 +129,7 @@ async def test_two_of_three_voters_bootstrap_a_cluster_and_the_third_joins_later
 
 
 async def test_a_voter_is_found_at_its_new_address(tmp_path: Path) -> None:
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         await cluster.leader()
         assert await add(cluster, "n1", "a")
         await agree(cluster)
@@ -144,7 +140,7 @@ async def test_a_voter_is_found_at_its_new_address(tmp_path: Path) -> None:
             f"{name}={voter.url.removeprefix('http://') if name != 'n3' else address}"
             for name, voter in cluster.voters.items()
         )
-        cluster.voters["n3"] = again = VoterProcess(tmp_path, "n3", address, peers)
+        cluster.voters["n3"] = again = voter_process(tmp_path, "n3", address, peers)
         again.start()
         again.wait_ready()
 
@@ -159,14 +155,14 @@ async def test_a_voter_is_found_at_its_new_address(tmp_path: Path) -> None:
 
 async def test_a_voter_is_connected_at_whichever_of_its_addresses_works(tmp_path: Path) -> None:
     """The voter moves, and the first address that it advertises is unreachable for the others."""
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         await cluster.leader()
         await agree(cluster)
         cluster.voters["n3"].kill()
         dead, works = (f"127.0.0.1:{port}" for port in free_ports(2))
         peers = ",".join(f"{name}={voter.url.removeprefix('http://')}" for name, voter in cluster.voters.items())
         named = ("--set", f"node.advertise={dead}", "--set", f"node.advertise_also={works}")
-        cluster.voters["n3"] = again = VoterProcess(tmp_path, "n3", works, peers, *named)
+        cluster.voters["n3"] = again = voter_process(tmp_path, "n3", works, peers, *named)
         again.start()
         again.wait_ready()
         again.url = f"http://{works}"
@@ -182,7 +178,7 @@ async def test_a_voter_is_connected_at_whichever_of_its_addresses_works(tmp_path
 
 async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> None:
     """The log has the old addresses, and the settings have the new ones."""
-    async with Cluster(tmp_path) as cluster:
+    async with AsyncCluster(tmp_path) as cluster:
         await cluster.leader()
         assert await add(cluster, "n1", "a")
         await agree(cluster)
@@ -191,7 +187,7 @@ async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> Non
         addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
         peers = ",".join(f"{name}={address}" for name, address in zip(cluster.voters, addresses, strict=True))
         for name, address in zip(list(cluster.voters), addresses, strict=True):
-            cluster.voters[name] = VoterProcess(tmp_path, name, address, peers)
+            cluster.voters[name] = voter_process(tmp_path, name, address, peers)
             cluster.voters[name].start()
         for voter in cluster.voters.values():
             voter.wait_ready()
@@ -202,7 +198,7 @@ async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> Non
 
 async def test_of_two_removals_at_once_the_one_that_would_leave_no_majority_is_refused(tmp_path: Path) -> None:
     """One of four voters is dead. Either of two others may be removed, but not both."""
-    async with Cluster(tmp_path, voters=4) as cluster:
+    async with AsyncCluster(tmp_path, voters=4) as cluster:
 
         async def all_vote() -> bool:
             return {(await cluster.get(name, "/status"))["standing"] for name in cluster.voters} == {"member"}

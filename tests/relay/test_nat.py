@@ -17,7 +17,8 @@ import pytest
 
 from chaos.live import namespaces
 from chaos.live.namespaces import Namespace, own_namespace, set_namespace
-from chaos.live.processes import ForkServer, NodeProcess, Nodes, node_process
+from chaos.live.processes import NodeProcess, Nodes, node_process
+from chaos.live.starters import ForkServer
 from tests.waiting import HANG_S, until
 
 reason = namespaces.missing()

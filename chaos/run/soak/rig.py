@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from chaos.live import object_store
-from chaos.live.processes import ForkServer, NodeProcess, Nodes
+from chaos.live.processes import NodeProcess, Nodes
+from chaos.live.starters import ForkServer
 from chaos.live.starvation import LoadAwareTimeout
 from chaos.live.webhook import Receiver, webhook
 from chaos.providers.market import Market

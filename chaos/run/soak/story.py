@@ -14,7 +14,7 @@ import aiohttp
 from chaos.checkers import leaks, logs
 from chaos.checkers.history import Violation
 from chaos.disk.votes import Votes
-from chaos.live.processes import NotReady
+from chaos.live.starters import NotReady
 from chaos.run.final_reads import NotSettled, wait_serving
 from chaos.run.monitor import Monitor
 from chaos.run.soak import checks, game, growth, ledgers, rig

@@ -14,7 +14,7 @@ from typing import Any, cast
 import pytest
 
 from chaos.live.loopback import pause
-from chaos.live.processes import ForkServer, NodeProcess
+from chaos.live.processes import NodeProcess
 from chaos.nemesis.base import ClusterUnderTest
 from tests.waiting import HANG_S, settle
 
@@ -27,12 +27,21 @@ class SlowForkServer:
         self.processes: list[subprocess.Popen[bytes]] = []
         self.ends: list[asyncio.Future[int]] = []
 
-    async def start(self, _arguments: list[str], **_: object) -> tuple[int, asyncio.Future[int]]:
-        await self.may_fork.wait()
-        process = subprocess.Popen(["sleep", "600"])  # noqa: ASYNC220  # never blocks on the process
-        self.processes.append(process)
-        self.ends.append(asyncio.get_running_loop().create_future())
-        return process.pid, self.ends[-1]
+    def start(self, *_: object) -> SimpleNamespace:
+        end = asyncio.get_running_loop().create_future()
+
+        async def started() -> None:
+            await self.may_fork.wait()
+            process = subprocess.Popen(["sleep", "600"])  # noqa: ASYNC220  # never blocks on the process
+            self.processes.append(process)
+            self.ends.append(end)
+            child.pid = process.pid
+
+        def poll() -> int | None:
+            return end.result() if end.done() else None
+
+        child = SimpleNamespace(started=started, poll=poll, exited=lambda: asyncio.shield(end))
+        return child
 
     def report_exit(self) -> None:
         """Report the exit of the newest process."""
@@ -43,7 +52,7 @@ class OneNode:
     """An environment of one node."""
 
     def __init__(self, folder: Path, fork_server: SlowForkServer) -> None:
-        node = NodeProcess("n1", "voter", "127.0.0.1:1", folder / "n1", folder, [], cast(ForkServer, fork_server))
+        node = NodeProcess("n1", "ringraft.cli.voter", [], folder / "n1", folder / "n1.log", fork_server, "127.0.0.1:1")
         self.nodes = {"n1": node}
         self.headers: dict[str, str] = {}
 
