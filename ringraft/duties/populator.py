@@ -65,7 +65,7 @@ class Populator(Duty):
         has_campaigns = any(record.state == ACTIVE for record in tables.campaigns.values())
         if has_campaigns or tables.held:
             await self._hold(tables)
-        configs = sorted({key[1] for key in tables.classes} - {""})[:CONFIGS_MAX]
+        configs = sorted({key.variant for key in tables.classes} - {""})[:CONFIGS_MAX]
         if configs or any(of != "curriculum" for of, _ in tables.factors):
             ratings = await self._rated(configs)
             await self._weigh(tables, configs, ratings, has_campaigns)
@@ -122,7 +122,7 @@ class Populator(Duty):
     def _mix(self, tables: Tables, configs: Factors) -> dict[str, int]:
         settings, weights = self._settings, {config: weight for config, weight, _ in configs}
         loads: dict[str, float] = {}
-        for work_type, class_key in dict.fromkeys(key[:2] for key in tables.classes):
+        for work_type, class_key in dict.fromkeys(key.type_and_variant for key in tables.classes):
             wanted = tables.weights.get(("config", class_key))
             weight = wanted.weight if wanted is not None else weights.get(class_key, WEIGHT_DEFAULT)
             loads[work_type] = loads.get(work_type, 0) + weight / WEIGHT_DEFAULT

@@ -70,7 +70,7 @@ class RunTimes:
                 item = tables.item(event.data["work_id"])
                 if item is not None and item.grant is not None and item.grant.started_log_ms is not None:
                     ended_ms = self._exits_ms.pop(item.grant.token, tables.log_ms)
-                    self.note(item.spec.shape[:2], max(0, ended_ms - item.grant.started_log_ms) / 1000)
+                    self.note(item.spec.shape.type_and_variant, max(0, ended_ms - item.grant.started_log_ms) / 1000)
 
     def note(self, kind: tuple[str, str], run_s: float) -> None:
         """Record one run. ``kind`` is (work type, variant)."""
@@ -282,24 +282,23 @@ def _size(requirements: bytes) -> float:
 
 
 def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:
-    return item.spec.minted is not None and "/".join(item.spec.shape[:2]) in rates
+    return item.spec.minted is not None and "/".join(item.spec.shape.type_and_variant) in rates
 
 
 def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
     """Yield the concurrency needed to get through the pending items within ``wait_s``."""
     for shape, count, since_ms in ready_shapes(tables):
-        at_once = min(count, count * runs.expected_s(shape[:2]) / wait_s)
-        yield Need(shape[0], shape[2], at_once, wall_ms - since_ms > wait_s * 1000)
+        at_once = min(count, count * runs.expected_s(shape.type_and_variant) / wait_s)
+        yield Need(shape.work_type, shape.requirements, at_once, wall_ms - since_ms > wait_s * 1000)
 
 
 def ready_shapes(tables: Tables) -> Iterator[tuple[ShapeKey, float, int]]:
     """Yield each shape that more workers could help with, the slots of its ready items, and since when they wait."""
     for _, of_class in offered_classes(tables, None):
         for shape in of_class.shapes.values():
-            _, _, _, target_node, _, gang_size, _ = shape.key
             top = shape.ready.top()
-            if target_node is None and top is not None:
-                yield shape.key, len(shape.ready) * max(1, gang_size), _since_wall_ms(tables.items[top[-1]])
+            if shape.key.target_node is None and top is not None:
+                yield shape.key, len(shape.ready) * max(1, shape.key.gang_size), _since_wall_ms(tables.items[top[-1]])
 
 
 def _since_wall_ms(item: Item) -> int:

@@ -45,23 +45,23 @@ FIXES: Final = {
 
 def software_refusal(tables: Tables, record: PoolRecord, pool: Pool, shape: ShapeKey) -> str | None:
     """Why none of the pool's workers could take such items, whatever its hardware; None if one could."""
-    work_type = shape[0]
+    work_type = shape.work_type
     if limit_of(tables, EVERY_NODE, work_type) == 0:
         return "node_limit"
     work_types, games = _predicted(tables, pool, shape) if record.sample is None else record.sample[:2]
     if work_types is not None and work_type not in work_types:
         return NO_CODE if is_run_shape(shape) and not pool.setting("allow_code") else "work_type"
     if is_run_shape(shape):
-        return run_refusal(shape[2], games)
+        return run_refusal(shape.requirements, games)
     return game_refusal(tables, shape, games) if games else None
 
 
 def _predicted(tables: Tables, pool: Pool, shape: ShapeKey) -> tuple[Collection[str], bytes]:
     """The work types and the packed games that pool.yaml promises. The image is assumed to have any built-in game."""
-    work_type, executors = shape[0], pool.setting("executors") or {}
+    work_type, executors = shape.work_type, pool.setting("executors") or {}
     allows_code = bool(pool.setting("allow_code"))
     offered = {*executors, *BUILT_IN_TYPES, *([RUN_TYPE] if allows_code else [])}
-    is_shipped = needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None
+    is_shipped = needs_code(shape.requirements) or game_of(tables, work_type, shape.variant) is not None
     games = {
         "code": allows_code,
         "types": {work_type: []} if is_shipped and work_type not in executors else {},

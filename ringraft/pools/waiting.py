@@ -52,11 +52,11 @@ class Waiting:
 
     @property
     def gang_size(self) -> int:
-        return self.shape[5]
+        return self.shape.gang_size
 
     @property
     def name(self) -> str:
-        return "/".join(part for part in self.shape[:2] if part)
+        return "/".join(part for part in self.shape.type_and_variant if part)
 
     @property
     def is_ignored(self) -> bool:
@@ -140,8 +140,8 @@ def survey(
         more, other_ms = found.get(shape, (0, since_ms))
         found[shape] = count + more, min(since_ms, other_ms)
     for spec in (tables.items[name].spec for name in sorted(activity.gangs) if name in tables.items):
-        if spec.shape[0] not in tables.paused and not is_quarantined(tables, spec.shape):
-            found.setdefault(spec.shape, (spec.shape[5], spec.created_wall_ms))
+        if spec.shape.work_type not in tables.paused and not is_quarantined(tables, spec.shape):
+            found.setdefault(spec.shape, (spec.shape.gang_size, spec.created_wall_ms))
     shapes = [shape for shape in found if state_holder(tables, shape) is None and is_allowed(tables, shape)]
     if len(shapes) > KINDS_MAX:
         shapes = nsmallest(KINDS_MAX, shapes, key=lambda one: (tables.satisfiable.get(one) is None, found[one][1]))
@@ -153,7 +153,7 @@ def survey(
     running, longest_s = _in_slots(tables)
     waiting = []
     for shape in sorted(shapes, key=lambda one: found[one][1]):
-        (count, since_ms), kind = found[shape], shape[:2]
+        (count, since_ms), kind = found[shape], shape.type_and_variant
         busy, free = _able(tables, shape, workers, activity, since_ms, wall_ms)
         # An item that has run for some time is expected to run as long again.
         run_s = max(runs.measured_s(kind) or 0.0, 2 * longest_s.get(kind, 0.0))
@@ -168,7 +168,7 @@ def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float
     for held in tables.indexes.leases.values():
         for item in (tables.items[work_id] for work_id in held):
             if item.grant is not None and not item.has_exited:
-                kind = item.spec.shape[:2]
+                kind = item.spec.shape.type_and_variant
                 running[kind] += 1
                 run_s = (tables.log_ms - (item.grant.started_log_ms or tables.log_ms)) / 1000
                 longest_s[kind] = max(run_s, longest_s.get(kind, 0.0))
@@ -178,13 +178,13 @@ def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float
 def _able(
     tables: Tables, shape: ShapeKey, workers: list[NodeRecord], activity: Activity, since_ms: int, wall_ms: int
 ) -> tuple[int, int]:
-    size, busy, free = max(1, shape[5]), 0, 0
+    size, busy, free = max(1, shape.gang_size), 0, 0
     if size == 1 and unsatisfiable_because(tables, shape) is not None:
         return 0, 0
     for node in workers:
         name = node.node_id.lower()
         is_busy = tables.is_busy(name)
-        if (busy if is_busy else free) >= size or limit_of(tables, name, shape[0]) == 0:
+        if (busy if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
         if worker_refused_because(tables, shape, node) is not None:
             continue

@@ -54,10 +54,10 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
         why = next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
         why = why_delayed(tables, loop) or why
-        if held := min((shape[:2] for shape in due if is_quarantined(tables, shape)), default=None):
+        if held := min((shape.type_and_variant for shape in due if is_quarantined(tables, shape)), default=None):
             (why, fix), since_ms = _quarantine(tables, held), tables.faults[held].since_wall_ms
             notice = Notice("loop_failed", title, (*keys, f"quarantine:{name}:{since_ms}"), SETTLE_S)
-        elif not (why := why or _why_waits(tables, {one for one in due if one[0] not in tables.paused})):
+        elif not (why := why or _why_waits(tables, {one for one in due if one.work_type not in tables.paused})):
             # Whoever pauses a work type knows of it, and a training that is not due yet holds nothing up.
             later = {shape_of(tables, loop.order.train)} if loop.order else set()
             why, notice = _why_waits(tables, due | later), None
@@ -79,7 +79,9 @@ def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[Shape
 
 
 def _why_waits(tables: Tables, shapes: set[ShapeKey]) -> str | None:
-    return min((f"its {one[0]} items wait: {why}" for one in shapes if (why := why_waits(tables, one))), default=None)
+    return min(
+        (f"its {one.work_type} items wait: {why}" for one in shapes if (why := why_waits(tables, one))), default=None
+    )
 
 
 def quarantines(tables: Tables) -> Iterator[Problem]:
@@ -87,12 +89,12 @@ def quarantines(tables: Tables) -> Iterator[Problem]:
     if not (held := {key: one.since_wall_ms for key, one in tables.faults.items() if one.since_wall_ms is not None}):
         return
     of_loops = {
-        (shape[:2], loop.state)
+        (shape.type_and_variant, loop.state)
         for name, loop in tables.loops.items()
         for shape in _due_shapes(tables, loop, live_items(tables, name))
     }
-    waiting = {key[:2] for key, one in tables.indexes.classes.items() if one.ready}
-    waiting = (waiting | {key[:2] for key in tables.indexes.kept_classes}) - {key for key, _ in of_loops}
+    waiting = {key.type_and_variant for key, one in tables.indexes.classes.items() if one.ready}
+    waiting = (waiting | {key.type_and_variant for key in tables.indexes.kept_classes}) - {key for key, _ in of_loops}
     for key, since_ms in held.items():
         if (key, ACTIVE) not in of_loops:
             name = "/".join(key)

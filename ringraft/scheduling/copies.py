@@ -184,8 +184,8 @@ def hung_items(tables: Tables, log_ms: int) -> list[Item]:
 
 def hung_without_copy(tables: Tables, log_ms: int) -> Iterator[Item]:
     """The trainings and matches of active loops that seem to hang, and run only once."""
-    for ((work_type, *_), _, _), work_ids in tables.indexes.loop_leases.items():
-        if work_type != SELFPLAY:
+    for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
+        if shape.work_type != SELFPLAY:
             items = (tables.items[work_id] for work_id in work_ids if work_id not in tables.copies)
             yield from (item for item in _hung_among(tables, items, log_ms) if _is_active(tables, item))
 

@@ -25,8 +25,7 @@ Terms used throughout:
   item's newest token counts. A partitioned worker may still be running the item, so execution is at least once.
 - A live item is one that is not final. A final item is retired (removed) after the retention period.
 - A variant is a game with its number of players, such as ``hex8_2p``; ``class_key`` holds it.
-- A class is (work type, variant, submitter), the unit of fair-share scheduling. A shape is the set of items in a class
-  that can run on the same nodes.
+- ``DESIGN.md`` explains classes, shapes and tallies.
 - A campaign is a source of items. It creates each item when a worker claims it.
 - A gang is an item that runs on several workers at once.
 

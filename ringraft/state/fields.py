@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 import msgpack
 import msgspec
 
-from ringraft.state.model import Epoch, fields_of, is_record_type, later_fields
+from ringraft.state.model import POSITIONAL, Epoch, fields_of, is_record_type, later_fields
 
 INT_MAX = 1 << 56
 """Bound of all encoded integers. It exceeds any that the state machine produces, and sums of a few fit 64 bits."""
@@ -129,9 +129,9 @@ def codec_for(hint: Any) -> FieldCodec:
         return optional(codec_for(inner))
     if origin is tuple:
         return sequence(codec_for(args[0])) if args[-1] is Ellipsis else _pair([codec_for(arg) for arg in args])
-    if hint is Epoch:
-        pair = _pair([plain_codec(int), plain_codec(int)], Epoch)
-        return FieldCodec(pair.encode, lambda value, where: Epoch(*pair.decode(value, where)))
+    if hint is Epoch or hint in POSITIONAL:
+        pair = _pair([codec_for(part) for part in get_type_hints(hint).values()], hint)
+        return FieldCodec(pair.encode, lambda value, where: hint(*pair.decode(value, where)))
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return _enum(hint)
     if is_record_type(hint):

@@ -187,8 +187,10 @@ def check_classes(tables: Tables) -> None:
         if tables.version < SHARES_SINCE:
             assert record.turn <= tables.clock, f"{key} has a virtual time ahead of the global clock"
         else:
-            assert record.turn <= tables.submitters[key[2]].clock, f"{key} is ahead of its submitter's virtual clock"
-    assert tables.submitters.keys() <= {key[2] for key in tables.classes} | {""}, (
+            assert record.turn <= tables.submitters[key.submitter].clock, (
+                f"{key} is ahead of its submitter's virtual clock"
+            )
+    assert tables.submitters.keys() <= {key.submitter for key in tables.classes} | {""}, (
         "a submitter without unfinished items has a fair-share record"
     )
     assert all(one.turn <= tables.clock for one in tables.submitters.values()), (
@@ -428,7 +430,7 @@ def check_indexes(tables: Tables) -> None:
     counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (current, fresh))
     assert counted == recounted, "the item counts by group differ from those rebuilt from the records"
     assert _shapes(current) == _shapes(fresh), "the index of ready items differs from one rebuilt from the records"
-    ready_gangs = {key for key, shape in current.shapes.items() if key[5] and shape.ready}
+    ready_gangs = {key for key, shape in current.shapes.items() if key.gang_size and shape.ready}
     assert current.gangs.keys() == ready_gangs, "the index of ready gangs does not match the ready items"
     ready = sum(1 for item in tables.items.values() if substate_of(item) == "Ready")
     assert ready == sum(len(shape.ready) for shape in current.shapes.values()), (

@@ -348,10 +348,10 @@ class StateMachine:
                 if record is not None:
                     self._put("class", tables.classes, key, None)
             elif record is None:
-                record = ClassRecord(key[0], key[1], self._account(key[2]).clock, key[2])
+                record = ClassRecord(key.work_type, key.variant, self._account(key.submitter).clock, key.submitter)
                 self._put("class", tables.classes, key, record)
-            if key[2] and key[2] in tables.submitters and key[2] not in indexes.live_of:
-                self._put("submitter", tables.submitters, key[2], None)
+            if key.submitter and key.submitter in tables.submitters and key.submitter not in indexes.live_of:
+                self._put("submitter", tables.submitters, key.submitter, None)
         indexes.changed_classes.clear()
 
     def _account(self, submitter: str) -> SubmitterRecord:

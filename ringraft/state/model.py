@@ -141,9 +141,20 @@ def fields_of(kind: Any) -> list[tuple[str, Any]]:
     return [(name, kind._field_defaults.get(name, MISSING)) for name in kind._fields]
 
 
+POSITIONAL: set[type[Any]] = set()
+
+
+def positional(kind: type[T]) -> type[T]:
+    """Declare a named tuple that is stored as a plain tuple. Its names are not stored, and it can gain no field."""
+    POSITIONAL.add(kind)
+    return kind
+
+
 def is_record_type(hint: Any) -> bool:
-    """Whether this type is a dataclass, ``Compact`` record or named tuple, as ``fields_of`` requires."""
-    return isinstance(hint, type) and (is_dataclass(hint) or issubclass(hint, Compact) or hasattr(hint, "_fields"))
+    """Whether this type is a dataclass, ``Compact`` record or named tuple that is not ``positional``."""
+    if not isinstance(hint, type) or hint in POSITIONAL:
+        return False
+    return is_dataclass(hint) or issubclass(hint, Compact) or hasattr(hint, "_fields")
 
 
 class Since(NamedTuple):

@@ -244,7 +244,9 @@ class Loops(plans.Plans):
             shapes = self._shapes(call, config)
         except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
             return None  # A step that was added by hand. It fails with the reason.
-        return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None)
+        return next(
+            (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
+        )
 
 
 def _key_of(config: Mapping[str, Any]) -> str:

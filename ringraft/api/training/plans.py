@@ -172,7 +172,7 @@ class Plans:
         waiting: dict[str, list[str]] = {}
         for needs in self._shapes(call, config):
             if (why := unsatisfiable_because(tables, needs)) is not None:
-                waiting.setdefault(why, []).append(needs[0])
+                waiting.setdefault(why, []).append(needs.work_type)
         found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]

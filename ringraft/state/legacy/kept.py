@@ -26,7 +26,7 @@ def checked(tables: QueueTables, item: Item, log_ms: int) -> Item:
     known, shape = item.spec.retries, item.spec.shape
     assert known is not None
     held = [tables.items[name].spec.shape for name in tables.indexes.leases.get(known.kept_for, ())]
-    is_finishing = bool(held) and all(other[1] and other[0] != shape[0] for other in held)
+    is_finishing = bool(held) and all(other.variant and other.work_type != shape.work_type for other in held)
     idle_checks = 0 if is_finishing else known.idle_checks + 1
     is_overdue = idle_checks >= IDLE_CHECKS_MAX or log_ms - known.since_log_ms >= WAIT_MS_MAX
     if is_overdue or not is_well(tables, shape, known.kept_for):

@@ -130,7 +130,8 @@ def outrun(tables: TrainingTables, items: Iterable[Item], node_id: str, log_ms: 
     for item in sorted(items, key=lambda one: one.spec.seq):
         if (holder := item.holders()[0]) == node_id:
             continue
-        (work_type, variant), kind = item.spec.shape[:2], kind_of(item)[0]
+        work_type, variant = item.spec.shape.type_and_variant
+        kind = kind_of(item)[0]
         race = races.get(holder) or races.setdefault(holder, Race(tables, variant, holder, node_id))
         if race.is_lost(item, log_ms):
             yield URGENCY[work_type] * SLOWEST + min(SLOWEST, race.percent(kind) or SLOWEST), item
@@ -142,7 +143,7 @@ def outrun(tables: TrainingTables, items: Iterable[Item], node_id: str, log_ms: 
 def after_takeover(tables: TrainingTables, item: Item, node_id: str, at: EntryContext) -> Mapping[RecordId, Any]:
     """Note what a takeover shows of the holder, which will never complete the item and so be measured."""
     assert item.grant is not None
-    holder, variant, (kind, units) = item.holders()[0], item.spec.shape[1], kind_of(item)
+    holder, variant, (kind, units) = item.holders()[0], item.spec.shape.variant, kind_of(item)
     race, known = Race(tables, variant, holder, node_id), tables.paces.get(holder)
     if known is None and len(tables.paces) >= tables.limits.nodes_max:
         return {}

@@ -15,7 +15,7 @@ import msgpack
 
 from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.queue.records import Item
+from ringraft.state.queue.records import Item, ShapeKey
 from ringraft.state.training.games import TRAINING, requirements_of
 from ringraft.state.training.records import PaceRecord, TrainingTables
 
@@ -111,14 +111,14 @@ def games_per_dollar(tables: TrainingTables, node_id: str, price_micros: int | N
         return None
     for variant, kind, unit_us in reversed(record.times):
         if kind > TRAININGS:
-            needs = requirements_of(tables, (SELFPLAY, variant, b"", None, (), 0, ""))
+            needs = requirements_of(tables, ShapeKey(SELFPLAY, variant, b"", None, (), 0, ""))
             at_once = WHOLE_GPU // max(1, share_of(needs, node.capabilities, node.slots))
             return variant, kind, at_once * 3600e6 / unit_us / (price_micros / 1e6)
     return next(((variant, UNMEASURED, 0.0) for variant, _, count in record.late if count > 1), None)
 
 
 def with_completed(record: PaceRecord, item: Item, took_us: int) -> PaceRecord:
-    variant, (kind, units) = item.spec.shape[1], kind_of(item)
+    variant, (kind, units) = item.spec.shape.variant, kind_of(item)
     if not kind or not variant:
         return record
     if kind > TRAININGS:

@@ -34,7 +34,7 @@ def candidates(tables: TrainingTables, op: ops.Claim, spare: FreeCapacity, log_m
     found: list[tuple[int, int, Item]] = []
     name = spare.node_id
     for (shape, group, _), held in tables.indexes.loop_leases.items() if tables.version >= TAKEOVERS_SINCE else ():
-        if op.work_types is not None and shape[0] not in op.work_types:
+        if op.work_types is not None and shape.work_type not in op.work_types:
             continue
         waiting = tables.indexes.shapes[shape].ready.top()
         if waiting is not None and tables.items[waiting[-1]].spec.new.group == group:
@@ -47,7 +47,7 @@ def candidates(tables: TrainingTables, op: ops.Claim, spare: FreeCapacity, log_m
 
 def _may_run(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:
     """Whether the node can start such an item now. One whose last such item failed must not take it from another."""
-    work_type, name = shape[0], spare.node_id
+    work_type, name = shape.work_type, spare.node_id
     if work_type in tables.paused or is_quarantined(tables, shape) or (name, work_type) in tables.worker_faults:
         return False
     return spare.refuses(shape) is None and has_room(tables, name, work_type) and spare.has_resources(shape)
@@ -73,8 +73,11 @@ def take_over(
     tokens: list[int] = []
     name, taken = spare.node_id, Counter[str]()
     for item in candidates(tables, op, spare, at.log_ms):
-        shape, limit = item.spec.shape, limit_of(tables, name, item.spec.shape[0])
-        is_full = limit is not None and tables.indexes.held_types.get((name, shape[0]), 0) + taken[shape[0]] >= limit
+        shape, limit = item.spec.shape, limit_of(tables, name, item.spec.shape.work_type)
+        is_full = (
+            limit is not None
+            and tables.indexes.held_types.get((name, shape.work_type), 0) + taken[shape.work_type] >= limit
+        )
         if len(items) >= count or is_full or not spare.has_resources(shape):
             continue
         assert item.grant is not None
@@ -84,7 +87,7 @@ def take_over(
         lost = lease_event_data(item.spec, item.grant) | {"reason": PREEMPTED, "taken_over_by": op.node_id}
         events += [("WORK_RELEASED", lost), ("WORK_CLAIMED", lease_event_data(item.spec, grant))]
         records |= races.after_takeover(tables, item, name, at)
-        taken[shape[0]] += 1
+        taken[shape.work_type] += 1
         claimed.append(item.spec.work_id)
         tokens.append(token)
     if not items:

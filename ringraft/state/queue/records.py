@@ -24,6 +24,7 @@ from ringraft.state.model import (
     Since,
     Stored,
     WorkState,
+    positional,
     record,
     stored,
 )
@@ -54,14 +55,37 @@ SEQS_PER_ENTRY = 1 << 20
 ConfigKey = tuple[str, str]
 """(work_type, class_key), such as (selfplay, hex8_2p)."""
 
-ClassKey = tuple[str, str, str]
-"""(work_type, class_key, submitter): the unit of fair-share scheduling within one submitter."""
 
-ShapeKey = tuple[str, str, bytes, str | None, tuple[str, ...], int, str]
-"""(work_type, class_key, requirements, target_node, excluded_nodes, gang_size, submitter), with lower-case node ids.
+class ClassKey(NamedTuple):
+    """Names a class: the items that take their turns together in fair-share scheduling."""
 
-Items with equal shapes are interchangeable for scheduling.
-"""
+    work_type: str
+    variant: str
+    """The item's ``class_key``. Empty without a game."""
+    submitter: str
+
+    @property
+    def type_and_variant(self) -> ConfigKey:
+        return self.work_type, self.variant
+
+
+@positional
+class ShapeKey(NamedTuple):
+    """Names a shape: the items of one class that can run on the same workers. Node ids are in lower case."""
+
+    work_type: str
+    variant: str
+    requirements: bytes
+    """Packed, and with the code and the trainer's state that the items need."""
+    target_node: str | None
+    excluded_nodes: tuple[str, ...]
+    gang_size: int
+    """The number of workers that an item needs at once. 0 for an item that is not a gang."""
+    submitter: str
+
+    @property
+    def type_and_variant(self) -> ConfigKey:
+        return self.work_type, self.variant
 
 
 @lru_cache(maxsize=4096)
@@ -93,11 +117,17 @@ def state_needed(requirements: bytes) -> str | None:
 
 def class_of_shape(shape: ShapeKey) -> ClassKey:
     """The fair-share class (work type, variant, submitter) in an item's scheduling key."""
-    return (shape[0], shape[1], shape[6])
+    return ClassKey(shape.work_type, shape.variant, shape.submitter)
 
 
-Offer = tuple[str, int, int]
-"""(node id, lease_ms, expiry in log time): a node's offer to join a gang."""
+@positional
+class Offer(NamedTuple):
+    """A node's offer to join a gang."""
+
+    node_id: str
+    lease_ms: int
+    until_log_ms: int
+
 
 KeyId = tuple[str, str]
 """(principal, key) of an idempotency key."""
@@ -174,9 +204,9 @@ class ItemSpec:
             new.work_type, new.class_key, needs, target, excluded, new.gang_size, spec.submitter
         )
         # Equal values, shared between items: a million copies would take 200 MiB.
-        new.work_type, new.class_key, spec.submitter = shape[0], shape[1], shape[6]
+        new.work_type, new.class_key, spec.submitter = shape.work_type, shape.variant, shape.submitter
         if new.game is None:
-            new.requirements = shape[2]
+            new.requirements = shape.requirements
 
 
 FOR_LEADER_WALL_MS = 253_370_764_800_001
@@ -207,7 +237,7 @@ def _shape_key(
     work_type: str, config: str, needs: bytes, target: str | None, excluded: tuple[str, ...], size: int, submitter: str
 ) -> ShapeKey:
     excluded = tuple(sorted({node_id.lower() for node_id in excluded}))
-    return work_type, config, needs, None if target is None else target.lower(), excluded, size, submitter
+    return ShapeKey(work_type, config, needs, None if target is None else target.lower(), excluded, size, submitter)
 
 
 class Grant(Compact, frozen=True):
@@ -569,8 +599,14 @@ class NodeLimitRecord(Stored):
     limit: int
 
 
-PlannedPreemption = tuple[str, int, bool]
-"""(lower-case node id, expiry in log time, whether it was carried out): a node's plan to preempt work for a gang."""
+@positional
+class PlannedPreemption(NamedTuple):
+    """A node's plan to preempt work for a gang."""
+
+    node_id: str
+    """In lower case."""
+    until_log_ms: int
+    is_done: bool
 
 
 @stored("gathering", key=lambda one: one.work_id)
@@ -588,8 +624,13 @@ class GatheringRecord(Stored):
     promises: Annotated[tuple[PlannedPreemption, ...], Since(5)] = ()
 
 
-GangTimeout = tuple[ShapeKey, int, int]
-"""(shape, entry index, duration in ms) of a binding gang reservation that timed out."""
+@positional
+class GangTimeout(NamedTuple):
+    """A binding gang reservation that timed out."""
+
+    shape: ShapeKey
+    entry_index: int
+    timeout_ms: int
 
 
 @stored("rest", since=5)
@@ -670,7 +711,7 @@ class ClassRecord(Stored):
 
     @property
     def key(self) -> ClassKey:
-        return (self.work_type, self.class_key, self.submitter)
+        return ClassKey(self.work_type, self.class_key, self.submitter)
 
 
 @stored("submitter", key=lambda one: one.name, since=5)

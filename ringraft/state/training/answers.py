@@ -70,7 +70,7 @@ class Answers(TrainingTables):
         return group in self.loops and self.loops[group].step == parent
 
     def refusal(self, shape: ShapeKey, node_id: str, offer: bytes) -> str | None:
-        if self.outliers and shape[0] in MATCH_TYPES and is_outlier(self, node_id):
+        if self.outliers and shape.work_type in MATCH_TYPES and is_outlier(self, node_id):
             return OUTLIER
         if offer and (why := game_refusal(self, shape, offer)) is not None:
             return why
@@ -78,10 +78,12 @@ class Answers(TrainingTables):
 
     def why_refused(self, shape: ShapeKey, workers: int, reasons: Mapping[str, int]) -> str | None:
         if NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
-            message = f"none of the {workers} registered workers runs the code of game {game_name(shape[1])}"
+            message = f"none of the {workers} registered workers runs the code of game {game_name(shape.variant)}"
             return f"{message} (worker.allow_code is off)"
-        if NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape[1]:
-            return f"none of the {workers} registered workers offers {shape[0]} for game {game_name(shape[1])}"
+        if NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape.variant:
+            return (
+                f"none of the {workers} registered workers offers {shape.work_type} for game {game_name(shape.variant)}"
+            )
         return None
 
     def item_maker(self, op: Claim, at: EntryContext, spare: FreeCapacity) -> CampaignItemFactory | None:

@@ -71,17 +71,25 @@ URGENT_TYPES = ("plan", "training", "evaluation")
 
 def shape_of(tables: TrainingTables, order: CampaignOrder) -> ShapeKey:
     """The scheduling key (work type, variant, requirements and so on) that all of a campaign's items share."""
-    shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
+    shape = ShapeKey(
+        order.work_type,
+        order.class_key,
+        order.requirements,
+        target_node=None,
+        excluded_nodes=(),
+        gang_size=0,
+        submitter="",
+    )
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
     needs = with_code(requirements_of(tables, shape))
     if states_needed(tables, shape) is not None:
         needs = with_state(needs, order.experiment)
-    return (*shape[:2], needs, *shape[3:])
+    return shape._replace(requirements=needs)
 
 
 def class_of(order: CampaignOrder) -> ClassKey:
-    return (order.work_type, order.class_key, "")
+    return ClassKey(order.work_type, order.class_key, "")
 
 
 def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyRecord) -> int | None:
@@ -132,7 +140,7 @@ def is_awaited(tables: TrainingTables, item: Item, work_types: tuple[str, ...] |
     loop = loops.loop_of(tables, item)
     if loop is None or loop.state != ACTIVE:
         return False
-    if loop.order is None or item.spec.minted is None or item.spec.shape[0] != "selfplay":
+    if loop.order is None or item.spec.minted is None or item.spec.shape.work_type != "selfplay":
         return True
     train = tables.tallies[loops.campaign_id(loop.order.train)]
     lacks_games = _cycle_of(tables, loop.order.train, train).lacks_games
@@ -172,19 +180,19 @@ def _has_urgent_work(tables: TrainingTables, work_types: tuple[str, ...] | None,
     shapes = [
         shape
         for key, of_class in offered_classes(tables, work_types)
-        if key[0] in URGENT_TYPES and key[1] in variants
+        if key.work_type in URGENT_TYPES and key.variant in variants
         for shape in of_class.shapes
     ]
     for campaign in productive_campaigns(tables):
         order = campaign.order
         if order.loop and order.games is not None and (work_types is None or order.work_type in work_types):
             shape = shape_of(tables, order)
-            shape = (*shape[:3], trainer_for(tables, key_of(order), shape), *shape[4:])
+            shape = shape._replace(target_node=trainer_for(tables, key_of(order), shape))
             shapes += [] if _avoids(tables, order, spare.node_id) else [shape]
     return any(
         spare.fits(shape) or _makes_room(tables, shape) == spare.node_id
         for shape in shapes
-        if not shape[5] and has_room(tables, spare.node_id, shape[0]) and spare.refuses(shape) is None
+        if not shape.gang_size and has_room(tables, spare.node_id, shape.work_type) and spare.refuses(shape) is None
         if state_holder(tables, shape) is None
     )
 
@@ -211,7 +219,7 @@ def _makes_room(tables: TrainingTables, shape: ShapeKey) -> str | None:
     able = (
         (other_work(name), name)
         for name, node in tables.nodes.items()
-        if node.is_worker and node.is_up and name not in tables.drained and has_room(tables, name, shape[0])
+        if node.is_worker and node.is_up and name not in tables.drained and has_room(tables, name, shape.work_type)
         if worker_refused_because(tables, shape, node) is None
     )
     return min(able, default=(0, None))[1]
@@ -319,7 +327,8 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
         return f"the work type {order.work_type} is paused" + (f": {paused.why}" if paused.why else "")
     if is_quarantined(tables, class_of(order)):
         message = f"{order.work_type}/{order.class_key} is in quarantine"
-        return f"{message} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"
+        fault = tables.faults[order.work_type, order.class_key]
+        return f"{message} ({fault.error}): fix the cause and release the quarantine"
     if order.loop in tables.loops and (delay := loops.why_delayed(tables, tables.loops[order.loop])):
         return delay
     if _plays_none(tables, order):
@@ -436,7 +445,7 @@ class CampaignItemFactory:
         """
         limits, key = self._tables.limits, class_of(order)
         units_max = min(limits.campaign_units_max, order.units_max or limits.campaign_units_max)
-        unit_us = self._paces.get(key[:2]) or measured(self._tables, self._spare.node_id, key)
+        unit_us = self._paces.get(key.type_and_variant) or measured(self._tables, self._spare.node_id, key)
         if unit_us is None:
             # In earlier versions, ``units_max`` did not limit the first item.
             return min(units_max, limits.campaign_first_units) if self._has_fixes else limits.campaign_first_units
@@ -533,7 +542,10 @@ def measured(tables: TrainingTables, node_id: str, key: ClassKey) -> int | None:
     record = tables.paces.get(node_id)
     if record is None:
         return None
-    return next((unit_us for work_type, class_key, unit_us in record.paces if (work_type, class_key) == key[:2]), None)
+    for work_type, variant, unit_us in record.paces:
+        if work_type == key.work_type and variant == key.variant:
+            return unit_us
+    return None
 
 
 def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: TrainingTables) -> bytes:

@@ -78,12 +78,12 @@ def anchor_of(tables: TrainingTables, class_key: str) -> str | None:
 
 def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str | None:
     """The reason why a worker that offers the games in ``packed`` cannot play such an item's game, or None."""
-    work_type, name = shape[0], game_name(shape[1])
+    work_type, name = shape.work_type, game_name(shape.variant)
     offer = offer_of(packed)
     names = offer.names(work_type)
     if (names is None and not offer.is_first_release) or name in (names or ()):
         return None
-    if needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None:
+    if needs_code(shape.requirements) or game_of(tables, work_type, shape.variant) is not None:
         return None if offer.allows_code else NO_CODE
     if names is None:
         return None
@@ -102,7 +102,7 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     node = tables.nodes.get(node_id)
     if node is None or not node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION):
         return False
-    work_type, name = shape[0], game_name(shape[1])
+    work_type, name = shape.work_type, game_name(shape.variant)
     own_games = offer_of(node.games).names(work_type)
     if work_type != "plan" and (work_type not in STAGE_TYPES or own_games is None or name in own_games):
         return False  # A declared executor does not read the game.
@@ -112,18 +112,18 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     if not node.version.startswith(UNNAMED_GAMES_RELEASES):
         return False
     is_new = game is not None and (game.has_state or game.has_new_fields or game.has_directory_models)
-    return is_new or state_needed(shape[2]) is not None
+    return is_new or state_needed(shape.requirements) is not None
 
 
 def states_needed(tables: TrainingTables, shape: ShapeKey) -> StateKey | None:
     """The trainer's state that such an item needs for itself, or None."""
-    if shape[0] != TRAINING:
+    if shape.work_type != TRAINING:
         return None
-    if needs_code(shape[2]):
-        experiment = state_needed(shape[2])
-        return None if experiment is None else (shape[1], experiment)
-    game = game_of(tables, TRAINING, shape[1])
-    return (shape[1], None) if game is not None and game.has_state else None
+    if needs_code(shape.requirements):
+        experiment = state_needed(shape.requirements)
+        return None if experiment is None else (shape.variant, experiment)
+    game = game_of(tables, TRAINING, shape.variant)
+    return (shape.variant, None) if game is not None and game.has_state else None
 
 
 def state_holder(tables: TrainingTables, shape: ShapeKey) -> str | None:
@@ -222,11 +222,11 @@ def _with_restored_game(tables: TrainingTables, item: Item, name: str) -> Item:
 
 def requirements_of(tables: TrainingTables, shape: ShapeKey) -> bytes:
     """The requirements of such items. Items added before their game was registered get the game's current defaults."""
-    if not tables.games or needs_code(shape[2]):
-        return shape[2]
-    game = game_of(tables, shape[0], shape[1])
-    defaults = (stage[1] for stage in game.stages if stage[0] == shape[0]) if game is not None else iter(())
-    return merged(next(defaults, b""), shape[2])
+    if not tables.games or needs_code(shape.requirements):
+        return shape.requirements
+    game = game_of(tables, shape.work_type, shape.variant)
+    defaults = (stage[1] for stage in game.stages if stage[0] == shape.work_type) if game is not None else iter(())
+    return merged(next(defaults, b""), shape.requirements)
 
 
 def is_same_request(stored: NewItem, asked: NewItem) -> bool:

@@ -11,7 +11,6 @@ from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.queue.scheduling.gang import (
     is_needed_for_gang,
     may_offer,
-    size_of,
     valid_offers,
     valid_planned_preemptions,
 )
@@ -111,7 +110,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
             found[substates[substate]] += count
     checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
     for key, shape in tables.indexes.shapes.items():
-        if not shape.ready or key[0] in tables.paused:
+        if not shape.ready or key.work_type in tables.paused:
             continue
         code = "Held" if tables.faults and is_quarantined(tables, key) else None
         if code is None and state_holder(tables, key) is not None:
@@ -121,7 +120,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
             checks_left -= examined
         if code is None and not has_leases(tables, key):
             code = "QuotaExceeded"
-        if code is None and size_of(key):
+        if code is None and key.gang_size:
             code = "GangWait"
         if code is None:
             free[class_of_shape(key)] += len(shape.ready)
@@ -139,7 +138,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
 def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) -> tuple[str | None, int]:
     """Why no worker can take items with these requirements now (None if one can), and how many workers were checked."""
     codes: set[str] = set()
-    held = _held_for_a_gang(tables, None) if tables.gang_reservations and not size_of(shape) else None
+    held = _held_for_a_gang(tables, None) if tables.gang_reservations and not shape.gang_size else None
     examined = 0
     for node in tables.nodes.values():
         if node.is_worker:
@@ -175,14 +174,14 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: Unheal
     estimate_s = None
     if one.is_ready:
         competitors = _competitors(tables, one, fitting)
-        if not reasons and not size_of(one.spec.shape) and position is not None and grants_per_s:
+        if not reasons and not one.spec.shape.gang_size and position is not None and grants_per_s:
             estimate_s = round(_grants_ahead(tables, one, fitting, position, len(competitors)) / grants_per_s, 1)
         reasons += [*_turn_reasons(one, competitors), *_gang_reasons(tables, one), *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
-        if size_of(one.spec.shape) and not one.attempt:
-            spent = f"its {size_of(one.spec.shape)} workers were not all available in time"
+        if one.spec.shape.gang_size and not one.attempt:
+            spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
     if not reasons and is_waiting and is_for_leader(one.spec):
         reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
@@ -207,7 +206,7 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
         yield "WorkerWait", f"its worker is {one.waiting}"
     if one.state in FINAL or one.state in LEASED:
         return
-    fault = tables.faults.get(one.spec.shape[:2])
+    fault = tables.faults.get(one.spec.shape.type_and_variant)
     if fault is not None and fault.since_wall_ms is not None:
         message = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
         message += f": it failed quickly on {_listed(fault.nodes)} ({fault.error})"
@@ -245,14 +244,14 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
 def _lease_reason(tables: Tables, one: Item) -> str:
     """Explain that the item's submitter has too few leases left in its quota."""
     shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
-    most, size = share_of(tables, one.spec.submitter, "leases") or 0, size_of(shape)
+    most, size = share_of(tables, one.spec.submitter, "leases") or 0, shape.gang_size
     message = f"{whose} has a quota of {most} leases"
     if size > most:
         return f"{message}, but the item needs {size}: raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
         return f"{message} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
-    is_reserved = any(tables.items[name].spec.submitter == shape[6] for name in tables.gang_reservations)
+    is_reserved = any(tables.items[name].spec.submitter == shape.submitter for name in tables.gang_reservations)
     how = "all in use or reserved for its gang" if is_reserved else "all in use"
     return f"{message}, {how}: wait for one to end, or raise the quota"
 
@@ -291,7 +290,7 @@ def _worker_reasons(
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
     if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
-        if size_of(one.spec.shape) and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
+        if one.spec.shape.gang_size and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
             yield "Unsatisfiable", f"{why}: start more workers"
         return
     new, codes = one.spec.new, set(rejections.values())
@@ -368,26 +367,26 @@ def _silence_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:
     """The FairShare reason: the submitters, or work types and variants, that are served before the item."""
-    others = [key[2] or OPERATOR for key in competitors if key[2] != one.spec.submitter]
+    others = [key.submitter or OPERATOR for key in competitors if key.submitter != one.spec.submitter]
     if others:
         yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
     elif competitors:
-        names = _listed(["/".join(part for part in key[:2] if part) for key in competitors])
+        names = _listed(["/".join(part for part in key.type_and_variant if part) for key in competitors])
         yield "FairShare", f"fair-share scheduling serves other work types or variants first: {names}"
 
 
 def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
     """The GangWait reason: how many of its workers a gang item has reserved so far."""
-    size = size_of(one.spec.shape)
+    size = one.spec.shape.gang_size
     if not size:
         return
     record = tables.gang_reservations.get(one.spec.id)
-    offers = [] if record is None else [offer[0] for offer in valid_offers(tables, record, tables.log_ms)]
+    offers = [] if record is None else [offer.node_id for offer in valid_offers(tables, record, tables.log_ms)]
     message = f"it needs {size} workers at once and has {len(offers)}"
     if record is not None:
         left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
         message += f" ({_listed(offers)})" if offers else ""
-        preempting = sum(1 for *_, is_done in valid_planned_preemptions(tables, record, tables.log_ms) if not is_done)
+        preempting = sum(not planned.is_done for planned in valid_planned_preemptions(tables, record, tables.log_ms))
         message += f", {preempting} would preempt lower-priority work for it" if preempting else ""
         yield "GangWait", f"{message}; the reservation times out in {left_s:g} s"
         return
@@ -441,7 +440,7 @@ def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> li
     others: set[str] = set()
     checks_left = PAIR_CHECKS_MAX
     for *_, key in earlier:
-        if key[2] in others:
+        if key.submitter in others:
             continue
         shapes = [*offered.get(key, ()), *campaign_shapes.get(key, ())]
         checks_left -= len(shapes) * len(fitting)
@@ -449,7 +448,7 @@ def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> li
             break
         if any(_can_take(tables, shape, fitting) for shape in shapes):
             competitors.append(key)
-            others |= {key[2]} - {own[2]}
+            others |= {key.submitter} - {own.submitter}
     return competitors
 
 
@@ -464,11 +463,11 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
         if checks_left < 0:
             break
         if key != own and any(_can_take(tables, shape, fitting) for shape in of_class.shapes):
-            if key[2] == own[2]:
+            if key.submitter == own.submitter:
                 turns += min(of_class.ready, position * own_cost / cost_of(tables, key))
             else:
-                ready_of[key[2]] = ready_of.get(key[2], 0) + of_class.ready
-    account_cost, of_own = cost_of_submitter(tables, own[2]), position + turns
+                ready_of[key.submitter] = ready_of.get(key.submitter, 0) + of_class.ready
+    account_cost, of_own = cost_of_submitter(tables, own.submitter), position + turns
     for submitter, ready in ready_of.items():
         turns += min(ready, of_own * account_cost / cost_of_submitter(tables, submitter))
     return position + max(turns, competitors)
@@ -539,11 +538,11 @@ def _rejection(
         return DRAINING
     if name in unhealthy:
         return UNHEALTHY
-    if suspension_of(tables, name, shape[0]) is not None and not has_room(tables, name, shape[0]):
+    if suspension_of(tables, name, shape.work_type) is not None and not has_room(tables, name, shape.work_type):
         return OUT_OF_SERVICE
     if room_for(tables, node.node_id) < 1:
         return LEASES
-    if not has_room(tables, name, shape[0]):
+    if not has_room(tables, name, shape.work_type):
         return NODE_LIMIT
     if held is not None and name in held:
         return GANG
@@ -555,13 +554,13 @@ def _rejection(
 def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
     """The lower-case ids of the nodes that are reserved for a gang other than ``one``."""
     found = current_gang_reservation(tables)
-    if found is None or found[1] is one or not is_binding(tables, found[1].spec.shape):
+    if found is None or found.item is one or not is_binding(tables, found.item.spec.shape):
         return set()
     return {
         name
         for name, node in tables.nodes.items()
-        if may_offer(tables, found[1], spare := FreeCapacity(tables, name, node.capabilities), node.work_types)
-        and is_needed_for_gang(tables, found[0], spare)
+        if may_offer(tables, found.item, spare := FreeCapacity(tables, name, node.capabilities), node.work_types)
+        and is_needed_for_gang(tables, found.record, spare)
     }
 
 

@@ -12,10 +12,11 @@ SEE_POOLS = "see ringraft pool list"
 
 def why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     """None if a worker can take them, or if a pool is starting the first one."""
-    if (paused := tables.paused.get(needs[0])) is not None:
-        return f"the work type {needs[0]} is paused" + (f": {paused.why}" if paused.why else "")
+    if (paused := tables.paused.get(needs.work_type)) is not None:
+        return f"the work type {needs.work_type} is paused" + (f": {paused.why}" if paused.why else "")
     if is_quarantined(tables, needs):
-        return f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
+        fault = tables.faults[needs.type_and_variant]
+        return f"{needs.work_type}/{needs.variant} is in quarantine until its game is fixed: {fault.error}"
     why = unsatisfiable_because(tables, needs)
     if why is None and not eligible_workers(tables, needs):
         why = "every worker that can run them is down or drained"

@@ -22,7 +22,7 @@ def runnable_items(tables: Tables, submitter: str) -> int:
     """
     count, checks_left = 0, PAIR_CHECKS_MAX
     for class_key, of_class in offered_classes(tables, None):
-        if class_key[2] != submitter:
+        if class_key.submitter != submitter:
             continue
         for key, shape in of_class.shapes.items():
             checks_left -= 0 if key in tables.satisfiable else len(tables.nodes)
@@ -37,8 +37,7 @@ def unmet_demands(tables: Tables) -> list[Demand]:
     found: list[Demand] = []
     checks_left = PAIR_CHECKS_MAX
     for key, shape in tables.indexes.shapes.items():
-        work_type, class_key, requirements, target_node, excluded_nodes, *_ = key
-        if not shape.ready or work_type in tables.paused:
+        if not shape.ready or key.work_type in tables.paused:
             continue
         if key not in tables.satisfiable:
             checks_left -= len(tables.nodes)
@@ -48,12 +47,12 @@ def unmet_demands(tables: Tables) -> list[Demand]:
         if reason is not None:
             found.append(
                 {
-                    "work_type": work_type,
-                    "config": class_key,
+                    "work_type": key.work_type,
+                    "config": key.variant,
                     "count": len(shape.ready),
-                    "requirements": unpacked(requirements) or {},
-                    "target_node": target_node,
-                    "excluded_nodes": list(excluded_nodes),
+                    "requirements": unpacked(key.requirements) or {},
+                    "target_node": key.target_node,
+                    "excluded_nodes": list(key.excluded_nodes),
                     "detail": reason,
                 }
             )

@@ -16,7 +16,7 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import pytest
 
 from ringraft.state.encoding.versions import KINDS, OPS, SINCE
-from ringraft.state.model import BASELINE, COMMAND_VERSION, Since, fields_of, is_record_type
+from ringraft.state.model import BASELINE, COMMAND_VERSION, POSITIONAL, Since, fields_of, is_record_type
 from ringraft.state.records import Item, ItemSpec
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -43,6 +43,15 @@ class StoredField:
         return f"  {self.name}: {kind}" + ("" if self.default is MISSING else f" = {self.default!r}")
 
 
+def as_stored(hint: Any) -> Any:
+    """Replace each ``positional`` named tuple by the tuple of its fields' types."""
+    if hint in POSITIONAL:
+        return tuple[*map(as_stored, get_type_hints(hint).values())]
+    if get_origin(hint) is tuple:
+        return tuple[*map(as_stored, get_args(hint))]
+    return hint
+
+
 def stored_fields(kind: Any) -> Iterator[StoredField]:
     hints = get_type_hints(kind, include_extras=True)
     for name, default in fields_of(kind):
@@ -50,7 +59,7 @@ def stored_fields(kind: Any) -> Iterator[StoredField]:
         if get_origin(hint) is Annotated:
             hint, *marks = get_args(hint)
             [since] = [mark.version for mark in marks if isinstance(mark, Since)]
-        yield StoredField(name, hint, default, since)
+        yield StoredField(name, as_stored(hint), default, since)
 
 
 def within(hint: Any) -> Iterator[type[Any]]:

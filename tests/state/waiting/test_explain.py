@@ -122,7 +122,7 @@ def test_why_agrees_with_claim(drawn: list[Any]) -> None:
 
 def _has_gang(machine: StateMachine) -> bool:
     """Whether a gang is ready. A claim stops at a gang's turn."""
-    return any(shape.ready and key[5] for key, shape in machine.tables.indexes.shapes.items())
+    return any(shape.ready and key.gang_size for key, shape in machine.tables.indexes.shapes.items())
 
 
 def _is_cut_short(machine: StateMachine, node_id: str, work_type: str) -> bool:

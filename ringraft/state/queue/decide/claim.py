@@ -22,7 +22,6 @@ from ringraft.state.queue.scheduling.gang import (
     is_needed_for_gang,
     may_offer,
     member_with,
-    size_of,
 )
 from ringraft.state.queue.scheduling.kept import freed, narrowed
 from ringraft.state.queue.scheduling.offers import offer_fault
@@ -143,7 +142,7 @@ def gang_may_take_turn(tables: QueueTables, shape: ShapeKey) -> bool:
     if not is_binding(tables, shape):
         return False
     found = current_gang_reservation(tables)
-    return found is None or not is_binding(tables, found[1].spec.shape)
+    return found is None or not is_binding(tables, found.item.spec.shape)
 
 
 def _join(
@@ -154,7 +153,7 @@ def _join(
     With ``is_bound``, make the offer only if the gang may keep its reserved workers from other work.
     """
     found = current_gang_reservation(tables)
-    if found is None or (is_bound and not is_binding(tables, found[1].spec.shape)):
+    if found is None or (is_bound and not is_binding(tables, found.item.spec.shape)):
         return None
     record, item = found
     if not may_offer(tables, item, spare, op.work_types) or not is_needed_for_gang(tables, record, spare):
@@ -237,11 +236,11 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
     found, may_join = current_gang_reservation(tables), False
     if (
         found is not None
-        and may_offer(tables, found[1], spare, op.work_types)
-        and is_needed_for_gang(tables, found[0], spare)
+        and may_offer(tables, found.item, spare, op.work_types)
+        and is_needed_for_gang(tables, found.record, spare)
     ):
-        may_join = not has_offered(found[0], spare.node_id) or is_complete(tables, found[0], spare)
-        if is_binding(tables, found[1].spec.shape):
+        may_join = not has_offered(found.record, spare.node_id) or is_complete(tables, found.record, spare)
+        if is_binding(tables, found.item.spec.shape):
             return may_join
     op = narrowed(tables, op, spare) if tables.indexes.kept else op
     return (
@@ -250,15 +249,15 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
         or any(
             spare.refuses(shape) is None and spare.fits(shape)
             for key, of_class in offered_classes(tables, op.work_types)
-            if has_room(tables, spare.node_id, key[0])
+            if has_room(tables, spare.node_id, key.work_type)
             for shape in of_class.shapes
-            if not size_of(shape) or (is_allowed if found is None else gang_may_take_turn)(tables, shape)
+            if not shape.gang_size or (is_allowed if found is None else gang_may_take_turn)(tables, shape)
         )
     )
 
 
 def _asks_for(tables: QueueTables, op: ops.Claim, work_id: str) -> bool:
-    return op.work_types is None or tables.items[work_id].spec.shape[0] in op.work_types
+    return op.work_types is None or tables.items[work_id].spec.shape.work_type in op.work_types
 
 
 def why_empty(tables: QueueTables, op: ops.Claim, room: int) -> dict[str, int]:
@@ -268,25 +267,25 @@ def why_empty(tables: QueueTables, op: ops.Claim, room: int) -> dict[str, int]:
     # A drained node always gets this reason, even if the queue is empty.
     reasons: dict[str, int] = {DRAINING: 0} if is_off else {}
     for class_key, of_class in offered_classes(tables, op.work_types):
-        is_full = room < 1 or not has_room(tables, spare.node_id, class_key[0])
+        is_full = room < 1 or not has_room(tables, spare.node_id, class_key.work_type)
         fits = DRAINING if is_off else "QuotaExceeded" if is_full else "Ready"
-        if fits == "QuotaExceeded" and suspension_of(tables, spare.node_id, class_key[0]) is not None:
+        if fits == "QuotaExceeded" and suspension_of(tables, spare.node_id, class_key.work_type) is not None:
             fits = "WorkersUnhealthy"
         for key, shape in of_class.shapes.items():
             refused = spare.refuses(key)
             code = "NoMatchingWorker" if refused is not None else fits
             if code == "Ready" and not spare.fits(key):
                 code = "WorkersBusy"
-            if code == "Ready" and size_of(key):
+            if code == "Ready" and key.gang_size:
                 code = "GangWait"
             reasons[code] = reasons.get(code, 0) + len(shape.ready)
     for class_key, of_class in tables.indexes.classes.items() if tables.faults or tables.shares else ():
-        is_asked = op.work_types is None or class_key[0] in op.work_types
-        if not of_class.ready or not is_asked or class_key[0] in tables.paused:
+        is_asked = op.work_types is None or class_key.work_type in op.work_types
+        if not of_class.ready or not is_asked or class_key.work_type in tables.paused:
             continue
         if is_quarantined(tables, class_key):
             reasons["Held"] = reasons.get("Held", 0) + of_class.ready
-        elif leases_left(tables, class_key[2]) <= 0:
+        elif leases_left(tables, class_key.submitter) <= 0:
             reasons["QuotaExceeded"] = reasons.get("QuotaExceeded", 0) + of_class.ready
     waiting = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
     for (work_type, substate), count in tables.indexes.counts.items():

@@ -41,7 +41,7 @@ def may_copy(tables: QueueTables, item: Item, node_id: str) -> bool:
 
 def can_start(tables: QueueTables, shape: ShapeKey, spare: FreeCapacity, granted: int = 0) -> bool:
     """Whether the node can start a copy of such an item, after its claim was ``granted`` so many of that type."""
-    work_type = shape[0]
+    work_type = shape.work_type
     if work_type in tables.paused or is_quarantined(tables, shape):
         return False
     limit = limit_of(tables, spare.node_id, work_type)

@@ -59,8 +59,10 @@ class Effects:
             has_others = any(other != name for other in able_workers(tables, item.spec.shape))
             self._count(item, name, reason, has_others=has_others)
             if has_others:
-                item = retries.given_back(item, lambda other: self._is_suspended(other, item.spec.shape[0]))
-                is_free = not is_last and self._is_suspended(name, item.spec.shape[0]) and retries.may_get_back(item)
+                item = retries.given_back(item, lambda other: self._is_suspended(other, item.spec.shape.work_type))
+                is_free = (
+                    not is_last and self._is_suspended(name, item.spec.shape.work_type) and retries.may_get_back(item)
+                )
             item = retries.with_failure(item, name, at, is_free=is_free)
         after = after_failed_attempt(
             item, at, tables.limits, outcome, reason=reason, is_last=is_last, is_delayed=True, verb=verb,
@@ -75,11 +77,11 @@ class Effects:
 
     def _count(self, item: Item, name: str, error: str, *, has_others: bool) -> None:
         tables, at, spec = self._tables, self._at, item.spec
-        known = tables.worker_faults.get((name, spec.shape[0]))
+        known = tables.worker_faults.get((name, spec.shape.work_type))
         if known is None:
             if len(tables.worker_faults) >= WORKER_FAULTS_MAX:
                 return
-            known = WorkerFaultRecord(tables.nodes[name].node_id, spec.shape[0], at.index, at.log_ms)
+            known = WorkerFaultRecord(tables.nodes[name].node_id, spec.shape.work_type, at.index, at.log_ms)
         listed = [one for one in known.items if one[0] != spec.id]
         items = (*listed, (spec.id, spec.minted[0] if spec.minted else ""))[-ITEMS_MAX:]
         excerpt = " ".join(error.split())[:ERROR_CHARS_MAX]
@@ -95,7 +97,7 @@ class Effects:
         """Clear the records of the item's workers, and count its completion against the workers that failed at it."""
         tables, spec = self._tables, done.spec
         assert done.grant is not None
-        work_type, campaign = spec.shape[0], spec.minted[0] if spec.minted else None
+        work_type, campaign = spec.shape.work_type, spec.minted[0] if spec.minted else None
         own = [one.node_id.lower() for one in done.members] or [done.grant.node_id.lower()]
         self.clear((name, work_type) for name in own)
         failed_at = {name: index for name, index, _ in spec.retries.failures} if spec.retries else {}
@@ -131,7 +133,7 @@ class Effects:
         self._put(record)
         for work_id, _ in record.items:
             item = self.items.get(work_id) or self._tables.items.get(work_id)
-            if item is not None and not item.is_final and item.spec.shape[0] == record.work_type:
+            if item is not None and not item.is_final and item.spec.shape.work_type == record.work_type:
                 self.items[work_id] = retries.given_back(item, name.__eq__)
         data = {"node_id": record.node_id, "work_type": record.work_type, "reason": explanation(record)}
         self.events.append(("NODE_OUT_OF_SERVICE", data | {"pause_s": pause_ms // 1000}))

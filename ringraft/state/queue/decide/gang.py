@@ -22,7 +22,7 @@ from ringraft.state.queue.records import (
     class_of_shape,
     member_on,
 )
-from ringraft.state.queue.scheduling.gang import OFFER_MS, has_offered, is_free, size_of, valid_offers
+from ringraft.state.queue.scheduling.gang import OFFER_MS, has_offered, is_free, valid_offers
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
     after_grant,
@@ -58,10 +58,10 @@ def offer(
     A non-binding gang reservation for another item is dropped.
     """
     record, records = open_gang_reservation(tables, item, at)
-    own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
-    others = [one for one in valid_offers(tables, record, at.log_ms) if one[0].lower() != op.node_id.lower()]
-    size = size_of(item.spec.shape)
-    free = [one for one in others if is_free(tables, one[0], item)]
+    own = Offer(op.node_id, lease_ms, at.log_ms + OFFER_MS)
+    others = [one for one in valid_offers(tables, record, at.log_ms) if one.node_id.lower() != op.node_id.lower()]
+    size = item.spec.shape.gang_size
+    free = [one for one in others if is_free(tables, one.node_id, item)]
     may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
     if may_have and spare.has(item.spec.shape) and len(free) + 1 >= size:
         return _granted_to_all(tables, tables.bound_late(item), (*free, own)[-size:], op, spare, at)
@@ -71,7 +71,7 @@ def offer(
         others.remove(busy[-1])
     # A free node has nothing left to preempt, but a preemption that it has already carried out stays on record.
     is_busy = not spare.has(item.spec.shape)
-    preemptions = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
+    preemptions = tuple(one for one in record.promises if is_busy or one.is_done or one.node_id != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=preemptions)
     answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
     return Decision(answer, events=gang_reservation_events(tables, item, (*others, own)), records=records)
@@ -94,7 +94,7 @@ def gang_reservation_events(tables: QueueTables, item: Item, offers: Iterable[Of
     """The event for a gang reservation that starts now; none if it exists already."""
     if item.spec.id in tables.gang_reservations:
         return ()
-    size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
+    size, nodes = item.spec.shape.gang_size, [offer.node_id for offer in offers]
     return (("GANG_GATHERING", {**item_event_data(item.spec), "size": size, "nodes": nodes}),)
 
 
@@ -188,7 +188,7 @@ def collect(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | 
     unclaimed_grants = [tables.items[work_id] for work_id in tables.indexes.unclaimed_grants.get(node_id, ())]
     # Sort by age, because the index's order differs after a restore.
     for item in sorted(unclaimed_grants, key=lambda one: one.spec.seq):
-        if op.work_types is not None and item.spec.shape[0] not in op.work_types:
+        if op.work_types is not None and item.spec.shape.work_type not in op.work_types:
             continue
         member = member_on(item, node_id)
         assert member is not None
@@ -204,7 +204,7 @@ def withdraw(tables: QueueTables, node_id: str) -> dict[RecordId, GatheringRecor
     """Remove a node (lower-case id) from the gang reservation, because it was granted other work."""
     for work_id, record in tables.gang_reservations.items():
         if has_offered(record, node_id):
-            left = tuple(one for one in record.offers if one[0].lower() != node_id)
+            left = tuple(one for one in record.offers if one.node_id.lower() != node_id)
             is_over = not left and not record.promises
             return {("gathering", work_id): None if is_over else replace(record, offers=left)}
     return {}
@@ -217,7 +217,7 @@ def time_out(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
     """
     item, record = tables.items[work_id], tables.gang_reservations[work_id]
     timeout_ms, shape = reservation_timeout_ms(tables, item), item.spec.shape
-    nodes = [one[0] for one in valid_offers(tables, record, at.log_ms)]
+    nodes = [one.node_id for one in valid_offers(tables, record, at.log_ms)]
     events = (("GANG_TIMED_OUT", {**item_event_data(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
     records: dict[RecordId, Any] = {("gathering", work_id): None}
     if tables.version < COOLDOWN_SINCE or not can_form(tables, shape) or yields_to_others(tables, shape):
@@ -227,9 +227,8 @@ def time_out(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
     if submitter is not None:
         records["submitter", submitter.name] = submitter
     before = [one for cooldown in tables.gang_cooldowns.values() for one in _other_timeouts(cooldown.vain, item)]
-    timeouts = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, timeout_ms))[
-        -TIMEOUTS_MAX:
-    ]
+    of_live_shapes = [timeout for timeout in before if timeout.shape in tables.indexes.shapes]
+    timeouts = (*of_live_shapes, GangTimeout(shape, at.index, timeout_ms))[-TIMEOUTS_MAX:]
     records["rest", ""] = RestRecord(at.log_ms + timeout_ms, at.log_ms + (1 + YIELD_FACTOR) * timeout_ms, timeouts)
     return Decision(
         Done({}), {work_id: _backed_off(item, timeout_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
@@ -242,11 +241,11 @@ def reservation_timeout_ms(tables: QueueTables, item: Item) -> int:
     The time doubles whenever a gang with the same requirements times out, so that it outlasts long-running items.
     """
     last, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
-    return first_ms if last is None else max(first_ms, min(2 * last[2], RESERVATION_TIMEOUT_MS_MAX))
+    return first_ms if last is None else max(first_ms, min(2 * last.timeout_ms, RESERVATION_TIMEOUT_MS_MAX))
 
 
 def _other_timeouts(timeouts: tuple[GangTimeout, ...], item: Item) -> tuple[GangTimeout, ...]:
-    return tuple(one for one in timeouts if one[0] != item.spec.shape)
+    return tuple(one for one in timeouts if one.shape != item.spec.shape)
 
 
 def _backed_off(item: Item, pause_ms: int, at: EntryContext) -> Item:

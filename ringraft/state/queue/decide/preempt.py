@@ -34,8 +34,8 @@ from ringraft.state.queue.decide.item import lease_event_data
 from ringraft.state.queue.decide.restarts import may_restart, released
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
-from ringraft.state.queue.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
-from ringraft.state.queue.scheduling.gang import OFFER_MS, is_free, size_of, valid_offers, valid_planned_preemptions
+from ringraft.state.queue.records import Grant, Item, NodeRecord, PlaceRecord, PlannedPreemption, class_of_shape
+from ringraft.state.queue.scheduling.gang import OFFER_MS, is_free, valid_offers, valid_planned_preemptions
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
     after_grant,
@@ -77,7 +77,7 @@ def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
     # Stopping one that has exited would make no room.
     running = [one for one in running if not one.has_exited and may_restart(one)]
-    return sorted(running, key=lambda one: (one.priority, size_of(one.spec.shape), -one.spec.seq))
+    return sorted(running, key=lambda one: (one.priority, one.spec.shape.gang_size, -one.spec.seq))
 
 
 def yields_to(tables: QueueTables, node: NodeRecord, one: Item, other: Item) -> bool:
@@ -86,7 +86,9 @@ def yields_to(tables: QueueTables, node: NodeRecord, one: Item, other: Item) -> 
         return False
     spare = FreeCapacity(tables, node.node_id.lower(), node.capabilities)
     spare.give_back(one)
-    has_type = other.spec.shape[0] == one.spec.shape[0] or has_room(tables, spare.node_id, other.spec.shape[0])
+    has_type = other.spec.shape.work_type == one.spec.shape.work_type or has_room(
+        tables, spare.node_id, other.spec.shape.work_type
+    )
     return has_type and spare.has(other.spec.shape)
 
 
@@ -113,9 +115,9 @@ def _waiting_for(tables: QueueTables, node: NodeRecord, priority_min: int, at: E
     for _, of_class in offered_classes(tables, node.work_types):
         for shape in of_class.shapes.values():
             first = shape.ready.top()
-            if first is None or priority_at(first[0]) < priority_min or size_of(shape.key) > 1:
+            if first is None or priority_at(first[0]) < priority_min or shape.key.gang_size > 1:
                 continue
-            if suspension_of(tables, node.node_id.lower(), shape.key[0]) is not None:
+            if suspension_of(tables, node.node_id.lower(), shape.key.work_type) is not None:
                 continue
             is_old = _is_old(tables.items[first[-1]], at)
             if is_old and worker_refused_because(tables, shape.key, node) is None:
@@ -136,20 +138,20 @@ def _gang_for(tables: QueueTables, node: NodeRecord, priority_min: int, at: Entr
     if cooldown_until(tables) > at.log_ms:
         return None
     found = current_gang_reservation(tables)
-    if found is not None and is_binding(tables, found[1].spec.shape):
-        items = [found[1]]
+    if found is not None and is_binding(tables, found.item.spec.shape):
+        items = [found.item]
     else:
         tops = [(key, shape.ready.top()) for key, shape in tables.indexes.gangs.items()]
-        items = [tables.items[top[-1]] for key, top in tops if top is not None and key[0] not in tables.paused]
+        items = [tables.items[top[-1]] for key, top in tops if top is not None and key.work_type not in tables.paused]
     able = [
         item
         for item in items
         if item.priority >= priority_min
-        and size_of(item.spec.shape) > 1
+        and item.spec.shape.gang_size > 1
         and _is_old(item, at)
         and not is_quarantined(tables, item.spec.shape)
         and worker_refused_because(tables, item.spec.shape, node) is None
-        and suspension_of(tables, node.node_id.lower(), item.spec.shape[0]) is None
+        and suspension_of(tables, node.node_id.lower(), item.spec.shape.work_type) is None
         and can_form(tables, item.spec.shape)
     ]
     return min(
@@ -194,16 +196,18 @@ def _plan_preemption(
     """
     name, lowest = node.node_id.lower(), next((one for one in running if yields_to(tables, node, one, gang)), None)
     record, records = open_gang_reservation(tables, gang, at)
-    free = {one[0].lower() for one in valid_offers(tables, record, at.log_ms) if is_free(tables, one[0], gang)}
+    free = {
+        one.node_id.lower() for one in valid_offers(tables, record, at.log_ms) if is_free(tables, one.node_id, gang)
+    }
     valid = list(valid_planned_preemptions(tables, record, at.log_ms))
-    own = next((one for one in valid if one[0] == name), None)
+    own = next((one for one in valid if one.node_id == name), None)
     others = [one for one in valid if one is not own]
-    missing = size_of(gang.spec.shape) - len(free.union(one[0] for one in others))
-    if own is not None and (own[2] or (missing > 1 and own[1] - at.log_ms > OFFER_MS // 2)):
+    missing = gang.spec.shape.gang_size - len(free.union(one.node_id for one in others))
+    if own is not None and (own.is_done or (missing > 1 and own.until_log_ms - at.log_ms > OFFER_MS // 2)):
         return None, {}, ()
     if lowest is None or name in free or missing < 1:
         return None
-    preemptions = (*others, (name, at.log_ms + OFFER_MS, missing == 1))
+    preemptions = (*others, PlannedPreemption(name, at.log_ms + OFFER_MS, missing == 1))
     records["gathering", gang.spec.id] = replace(record, promises=preemptions)
     return lowest if missing == 1 else None, records, gang_reservation_events(tables, gang, record.offers)
 
@@ -233,11 +237,11 @@ def claim_reserved(
     item = tables.items[place.work_id]
     shape, key = item.spec.shape, class_of_shape(item.spec.shape)
     is_offered = any(key == offered for offered, _ in offered_classes(tables, op.work_types))
-    if not is_offered or not has_room(tables, spare.node_id, shape[0]) or not spare.has(shape):
+    if not is_offered or not has_room(tables, spare.node_id, shape.work_type) or not spare.has(shape):
         return None
     if spare.refuses(shape) is not None:
         return None
-    if size_of(shape):
+    if shape.gang_size:
         return offer(tables, item, op, spare, lease_ms, at)
     item = tables.bound_late(item)
     token = at.index * TOKENS_PER_ENTRY + at.grants

@@ -58,9 +58,9 @@ def after_failure(
 
 def _runs_elsewhere(tables: QueueTables, item: Item) -> bool:
     """Whether a registered worker that has not been failing holds another item of the variant."""
-    key = item.spec.shape[:2]
+    key = item.spec.shape.type_and_variant
     return any(
-        tables.items[work_id].spec.shape[:2] == key
+        tables.items[work_id].spec.shape.type_and_variant == key
         for name, held in tables.indexes.leases.items()
         if name in tables.nodes and name not in item.holders() and (name, key[0]) not in tables.worker_faults
         for work_id in held
@@ -71,7 +71,7 @@ def after_success(tables: QueueTables, item: Item) -> dict[RecordId, FaultRecord
     """Reset the failure count of the item's config. An existing quarantine remains."""
     if not tables.faults:
         return {}
-    key = item.spec.shape[:2]
+    key = item.spec.shape.type_and_variant
     known = tables.faults.get(key)
     return {("fault", key): None} if known is not None and known.since_wall_ms is None else {}
 

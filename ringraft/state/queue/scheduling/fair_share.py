@@ -65,7 +65,7 @@ class ClassQueue:
         self._left -= 1
         (_, name), _, shape, _ = self._heads[0]
         # A gang's resources are counted when it forms, and it is always the last item of a claim.
-        if not shape.key[5]:
+        if not shape.key.gang_size:
             self._spare.take(shape.key)
         return name
 
@@ -75,7 +75,7 @@ class ClassQueue:
             return []
         _, number, shape, walk = self._heads[0]
         # ``take`` has just counted an item of this shape, so it uses no resources if the capacity has not shrunk.
-        if shape.key[5]:
+        if shape.key.gang_size:
             return []
         if walk is None:
             walk = islice(shape.ready, 1, None)
@@ -169,17 +169,19 @@ class OnlyTurn:
         return {self._key: self._class}
 
     def submitters(self) -> dict[RecordId, SubmitterRecord]:
-        return {} if self._submitter is None else {("submitter", self._key[2]): self._submitter}
+        return {} if self._submitter is None else {("submitter", self._key.submitter): self._submitter}
 
 
 def only_turn(tables: QueueTables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> OnlyTurn | None:
     """None if there is a choice to make, or no item for the node."""
     offered = list(islice(offered_classes(tables, work_types), 2))
-    if len(offered) != 1 or len(offered[0][1].shapes) != 1 or tables.version < SHARES_SINCE:
+    if len(offered) != 1 or tables.version < SHARES_SINCE:
         return None
     [(key, of_class)] = offered
+    if len(of_class.shapes) != 1:
+        return None
     [shape] = of_class.shapes.values()
-    if shape.key[5] or not has_room(tables, spare.node_id, key[0]):
+    if shape.key.gang_size or not has_room(tables, spare.node_id, key.work_type):
         return None
     if spare.refuses(shape.key) is not None or not spare.fits(shape.key):
         return None
@@ -223,24 +225,24 @@ class FairQueue:
         self._spare = spare
         queues: dict[ClassKey, ClassQueue] = {}
         for key, of_class in offered_classes(tables, work_types):
-            if not self._may_take(tables, spare.node_id, key[0]):
+            if not self._may_take(tables, spare.node_id, key.work_type):
                 continue
             shapes = [
                 shape
                 for shape in of_class.shapes.values()
                 if spare.refuses(shape.key) is None
-                and (gang_may_take_turn(shape.key) if shape.key[5] else not only_gangs and spare.fits(shape.key))
+                and (gang_may_take_turn(shape.key) if shape.key.gang_size else not only_gangs and spare.fits(shape.key))
             ]
             if shapes:
                 queues[key] = ClassQueue(shapes, spare)
         accounts: dict[str, Account] = {}
         for key, queue in join(queues):
             # A class with only campaigns has not been checked yet.
-            if key not in queues and not self._may_take(tables, spare.node_id, key[0]):
+            if key not in queues and not self._may_take(tables, spare.node_id, key.work_type):
                 continue
-            account = accounts.get(key[2])
+            account = accounts.get(key.submitter)
             if account is None:
-                account = accounts[key[2]] = Account(tables, key[2])
+                account = accounts[key.submitter] = Account(tables, key.submitter)
             cost = cost_of(tables, key)
             account.waiting.append((tables.classes[key].turn + cost, key, queue, cost))
         self._accounts = [(account.turn + account.cost, name, account) for name, account in accounts.items()]
@@ -275,7 +277,7 @@ class FairQueue:
         if len(account.waiting) != 1 or self._before is None:
             return []
         _, key, queue, cost = account.waiting[0]
-        if key != self._before[4] or key[0] in self._left or not isinstance(queue, ClassQueue):
+        if key != self._before[4] or key.work_type in self._left or not isinstance(queue, ClassQueue):
             return []
         names = queue.take_more(min(count, account.left))
         account.left -= len(names)
@@ -310,11 +312,11 @@ class FairQueue:
             # Earlier grants in this claim may have exhausted the queue.
             if self._version >= SHARES_SINCE and not queue:
                 continue
-            left = self._left.get(key[0])
+            left = self._left.get(key.work_type)
             if left is not None:
                 if left <= 0:
                     continue
-                self._left[key[0]] = left - 1
+                self._left[key.work_type] = left - 1
             work_id = queue.take()
             turns, clock = account.turns, account.clock
             self._before = account, self._clock, account.turn, clock, key, turns.get(key)
@@ -345,7 +347,7 @@ class FairQueue:
     def classes(self) -> dict[ClassKey, ClassRecord]:
         """The updated fair-share records of each (work type, variant, submitter) whose items were taken."""
         turns = ((key, turn) for account in self._had_turns for key, turn in account.turns.items())
-        return {key: ClassRecord(key[0], key[1], turn, key[2]) for key, turn in turns}
+        return {key: ClassRecord(key.work_type, key.variant, turn, key.submitter) for key, turn in turns}
 
     def submitters(self) -> dict[RecordId, SubmitterRecord]:
         """The updated fair-share records of the submitters whose items were taken."""

@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringraft.state.queue.records import GatheringRecord, Item, Member, Offer, PlannedPreemption, ShapeKey
+from ringraft.state.queue.records import GatheringRecord, Item, Member, Offer, PlannedPreemption
 from ringraft.state.queue.scheduling.policy import FreeCapacity, has_leases, has_room, room_for
 from ringraft.state.queue.tables import QueueTables
 
@@ -36,36 +36,35 @@ OFFER_MS = 65_000
 """How long a node stays in a gang reservation without claiming again: longer than a claim's long poll."""
 
 
-def size_of(shape: ShapeKey) -> int:
-    """The number of workers that such a gang item needs; 0 for single-worker items."""
-    return shape[5]
-
-
 def may_offer(tables: QueueTables, item: Item, spare: FreeCapacity, work_types: tuple[str, ...] | None) -> bool:
     """Whether a node that claims these work types could be a member of the item's gang."""
     shape = item.spec.shape
-    if work_types is not None and shape[0] not in work_types:
+    if work_types is not None and shape.work_type not in work_types:
         return False
-    return has_room(tables, spare.node_id, shape[0]) and (spare.refuses(shape) is None)
+    return has_room(tables, spare.node_id, shape.work_type) and (spare.refuses(shape) is None)
 
 
 def valid_offers(tables: QueueTables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
     """The offers to join a gang that have not expired and whose nodes are up, not drained and within their limits."""
     for offer in record.offers:
-        node_id, _, until_log_ms = offer
-        name = node_id.lower()
+        name = offer.node_id.lower()
         node = tables.nodes.get(name)
         is_there = (node is None or node.is_up) and name not in tables.drained
-        work_type = tables.items[record.work_id].spec.shape[0]
-        if until_log_ms > log_ms and is_there and room_for(tables, name) > 0 and has_room(tables, name, work_type):
+        work_type = tables.items[record.work_id].spec.shape.work_type
+        if (
+            offer.until_log_ms > log_ms
+            and is_there
+            and room_for(tables, name) > 0
+            and has_room(tables, name, work_type)
+        ):
             yield offer
 
 
 def valid_planned_preemptions(tables: QueueTables, record: GatheringRecord, log_ms: int) -> Iterator[PlannedPreemption]:
     """The preemptions planned for a gang that have not expired and whose nodes are up and not drained."""
     for planned in record.promises:
-        node = tables.nodes.get(planned[0])
-        if planned[1] > log_ms and node is not None and node.is_up and planned[0] not in tables.drained:
+        node = tables.nodes.get(planned.node_id)
+        if planned.until_log_ms > log_ms and node is not None and node.is_up and planned.node_id not in tables.drained:
             yield planned
 
 
@@ -81,8 +80,8 @@ def is_needed_for_gang(tables: QueueTables, record: GatheringRecord, spare: Free
     if spare.has(item.spec.shape):
         if has_leases(tables, item.spec.shape):
             return True
-        others = [one for one in others if is_free(tables, one[0], item)]
-    return len(others) < size_of(item.spec.shape)
+        others = [one for one in others if is_free(tables, one.node_id, item)]
+    return len(others) < item.spec.shape.gang_size
 
 
 def is_free(tables: QueueTables, node_id: str, item: Item) -> bool:
@@ -94,15 +93,15 @@ def is_free(tables: QueueTables, node_id: str, item: Item) -> bool:
 def is_complete(tables: QueueTables, record: GatheringRecord, spare: FreeCapacity) -> bool:
     """Whether a claim by this node would complete the gang."""
     item = tables.items[record.work_id]
-    others = [one for one in valid_offers(tables, record, tables.log_ms) if one[0].lower() != spare.node_id]
-    free = sum(1 for one in others if is_free(tables, one[0], item))
+    others = [one for one in valid_offers(tables, record, tables.log_ms) if one.node_id.lower() != spare.node_id]
+    free = sum(1 for one in others if is_free(tables, one.node_id, item))
     is_free_too = spare.has(item.spec.shape) and has_leases(tables, item.spec.shape)
-    return is_free_too and free + 1 >= size_of(item.spec.shape)
+    return is_free_too and free + 1 >= item.spec.shape.gang_size
 
 
 def has_offered(record: GatheringRecord, node_id: str) -> bool:
     """Whether a node (lower-case id) has offered to join the gang."""
-    return any(offer[0].lower() == node_id for offer in record.offers)
+    return any(offer.node_id.lower() == node_id for offer in record.offers)
 
 
 def member_with(item: Item, token: int) -> Member | None:

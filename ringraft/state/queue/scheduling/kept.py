@@ -26,7 +26,7 @@ def is_well(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
     node = tables.nodes.get(node_id)
     if node is None or not node.is_worker or not node.is_up or is_drained(tables, node_id):
         return False
-    if (node_id, shape[0]) in tables.worker_faults or limit_of(tables, node_id, shape[0]) == 0:
+    if (node_id, shape.work_type) in tables.worker_faults or limit_of(tables, node_id, shape.work_type) == 0:
         return False
     return worker_refused_because(tables, shape, node) is None
 
@@ -52,9 +52,11 @@ def narrowed(tables: QueueTables, op: Claim, spare: FreeCapacity) -> Claim:
     items = (tables.items[name] for name in tables.indexes.kept.get(spare.node_id, ()))
     if not (shapes := [item.spec.shape for item in items if item.is_ready]):
         return op
-    offered = {key for key, _ in offered_classes(tables, op.work_types) if has_room(tables, spare.node_id, key[0])}
+    offered = {
+        key for key, _ in offered_classes(tables, op.work_types) if has_room(tables, spare.node_id, key.work_type)
+    }
     work_types = {
-        shape[0]
+        shape.work_type
         for shape in shapes
         if class_of_shape(shape) in offered and spare.refuses(shape) is None and tables.state_holder(shape) is None
     }

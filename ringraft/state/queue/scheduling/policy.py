@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
@@ -66,13 +67,12 @@ def refused_because(
 
     The order is target_node, excluded_nodes, the code to run, release, gpu, cpus, memory_gb, labels.
     """
-    _, _, _, target, excluded, _, _ = shape
-    if target is not None and target != node_id:
+    if shape.target_node is not None and shape.target_node != node_id:
         return "target_node"
-    if node_id in excluded:
+    if node_id in shape.excluded_nodes:
         return "excluded_nodes"
     if is_run_shape(shape):
-        if (why := run_refusal(shape[2], offer)) is not None:
+        if (why := run_refusal(shape.requirements, offer)) is not None:
             return why
         if needs_newer_release(tables, shape, node_id):
             return TOO_OLD
@@ -83,7 +83,7 @@ def refused_because(
 
 def worker_refused_because(tables: QueueTables, shape: ShapeKey, node: NodeRecord) -> str | None:
     """The first reason why a registered worker cannot run such an item, including its work type, or None."""
-    if node.work_types is not None and shape[0] not in node.work_types:
+    if node.work_types is not None and shape.work_type not in node.work_types:
         return NO_CODE if is_run_shape(shape) else "work_type"
     return refused_because(tables, shape, node.node_id.lower(), node.capabilities, tables.registered_offer(node))
 
@@ -102,7 +102,7 @@ def unsatisfiable_because(tables: QueueTables, shape: ShapeKey) -> str | None:
 
 
 def _ask_all_workers(tables: QueueTables, shape: ShapeKey) -> str | None:
-    workers, fitting, needed = 0, 0, max(1, shape[5])
+    workers, fitting, needed = 0, 0, max(1, shape.gang_size)
     reasons: dict[str, int] = {}
     for node in tables.nodes.values():
         if node.is_worker:
@@ -132,7 +132,7 @@ def able_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
     """The lower-case ids of the workers that are up, in service and able to run such items, in no fixed order."""
     for name, node in tables.nodes.items():
         if node.is_worker and node.is_up and not is_drained(tables, name):
-            if not suspension_of(tables, name, shape[0]) and not worker_refused_because(tables, shape, node):
+            if not suspension_of(tables, name, shape.work_type) and not worker_refused_because(tables, shape, node):
                 yield name
 
 
@@ -144,13 +144,18 @@ def eligible_workers(tables: QueueTables, shape: ShapeKey) -> int:
     return memo[shape]
 
 
-def current_gang_reservation(tables: QueueTables) -> tuple[GatheringRecord, Item] | None:
+class GangReservation(NamedTuple):
+    record: GatheringRecord
+    item: Item
+
+
+def current_gang_reservation(tables: QueueTables) -> GangReservation | None:
     """The current gang reservation and its item; None if there is none, or the item is paused or quarantined."""
     for record in tables.gang_reservations.values():
         item = tables.items[record.work_id]
         shape = item.spec.shape
-        if shape[0] not in tables.paused and not is_quarantined(tables, shape):
-            return record, item
+        if shape.work_type not in tables.paused and not is_quarantined(tables, shape):
+            return GangReservation(record, item)
     return None
 
 
@@ -171,7 +176,11 @@ def is_binding(tables: QueueTables, shape: ShapeKey) -> bool:
 
 def last_timeout_of(tables: QueueTables, shape: ShapeKey) -> GangTimeout | None:
     """When a gang with these requirements last timed out waiting for workers, unless one has formed since."""
-    return next((one for cooldown in tables.gang_cooldowns.values() for one in cooldown.vain if one[0] == shape), None)
+    for cooldown in tables.gang_cooldowns.values():
+        for timeout in cooldown.vain:
+            if timeout.shape == shape:
+                return timeout
+    return None
 
 
 def yields_to_others(tables: QueueTables, shape: ShapeKey) -> bool:
@@ -186,12 +195,12 @@ def yields_to_others(tables: QueueTables, shape: ShapeKey) -> bool:
         return False
     for record in tables.gang_reservations.values():
         # A gang that has already preempted work does not yield, because the preempted item may be such an older gang.
-        if tables.items[record.work_id].spec.shape == shape and any(is_done for *_, is_done in record.promises):
+        if tables.items[record.work_id].spec.shape == shape and any(planned.is_done for planned in record.promises):
             return False
     return any(
         key != shape
-        and _waits_since(tables, key, other) < timeout[1]
-        and key[0] not in tables.paused
+        and _waits_since(tables, key, other) < timeout.entry_index
+        and key.work_type not in tables.paused
         and not is_quarantined(tables, key)
         and can_form(tables, key)
         for key, other in tables.indexes.gangs.items()
@@ -202,34 +211,36 @@ def _waits_since(tables: QueueTables, key: ShapeKey, shape: Shape) -> int:
     """The log index since which the ready gangs with these requirements have waited to reserve workers."""
     timeout, first = last_timeout_of(tables, key), shape.ready.top()
     assert first is not None
-    return seq_at(first[0]) // SEQS_PER_ENTRY if timeout is None else timeout[1]
+    return seq_at(first[0]) // SEQS_PER_ENTRY if timeout is None else timeout.entry_index
 
 
 def can_form(tables: QueueTables, shape: ShapeKey) -> bool:
     """Whether a gang with these requirements has enough workers, a large enough lease quota, and its state free."""
     if tables.state_holder(shape) is not None:
         return False
-    return eligible_workers(tables, shape) >= shape[5] and is_allowed(tables, shape)
+    return eligible_workers(tables, shape) >= shape.gang_size and is_allowed(tables, shape)
 
 
 def is_allowed(tables: QueueTables, shape: ShapeKey) -> bool:
     """Whether the submitter's lease quota is at least the gang's size."""
-    most = share_of(tables, shape[6], "leases") if tables.shares else None
-    return most is None or shape[5] <= most
+    most = share_of(tables, shape.submitter, "leases") if tables.shares else None
+    return most is None or shape.gang_size <= most
 
 
 def offered_classes(tables: QueueTables, work_types: tuple[str, ...] | None) -> Iterator[tuple[ClassKey, ClassIndex]]:
     """Each (work type, variant, submitter) of these types with ready items not paused, quarantined or over quota."""
     paused, faults, shares = tables.paused, tables.faults, tables.shares
     for key, of_class in tables.indexes.classes.items():
-        if of_class.ready and (work_types is None or key[0] in work_types) and key[0] not in paused:
-            if (not faults or not is_quarantined(tables, key)) and (not shares or leases_left(tables, key[2]) > 0):
+        if of_class.ready and (work_types is None or key.work_type in work_types) and key.work_type not in paused:
+            if faults and is_quarantined(tables, key):
+                continue
+            if not shares or leases_left(tables, key.submitter) > 0:
                 yield key, of_class
 
 
 def is_quarantined(tables: QueueTables, key: ConfigKey | ClassKey | ShapeKey) -> bool:
     """Whether this work type and variant are in quarantine."""
-    fault = tables.faults.get((key[0], key[1]))
+    fault = tables.faults.get(key[:2])
     return fault is not None and fault.since_wall_ms is not None
 
 
@@ -301,7 +312,7 @@ class FreeCapacity:
 
     def fits(self, shape: ShapeKey) -> bool:
         """Whether the node has free resources for such an item. Always true for a gang, which waits for them."""
-        return shape[5] > 0 or self.has(shape)
+        return shape.gang_size > 0 or self.has(shape)
 
     def give_back(self, item: Item) -> None:
         """Count the resources of this leased item as free."""
@@ -315,7 +326,7 @@ class FreeCapacity:
         A new shared GPU's id is the ``token`` of its first lease. Without a token, the id is valid only for counting.
         """
         requirements = self._tables.requirements_of(shape)
-        state = self._tables.states_needed(shape) if shape[1] or requirements else None
+        state = self._tables.states_needed(shape) if shape.variant or requirements else None
         if not (requirements or state) or not self._does_count:
             return ()
         self._states += () if state is None else (state,)
@@ -354,15 +365,15 @@ def leases_left(tables: QueueTables, submitter: str, gang: ShapeKey | None = Non
     left = most - tables.indexes.leased_of.get(submitter, 0)
     found = current_gang_reservation(tables)
     if found is not None:
-        shape = found[1].spec.shape
-        if shape[6] == submitter and shape != gang and is_binding(tables, shape):
-            left -= shape[5]
+        shape = found.item.spec.shape
+        if shape.submitter == submitter and shape != gang and is_binding(tables, shape):
+            left -= shape.gang_size
     return left
 
 
 def has_leases(tables: QueueTables, shape: ShapeKey) -> bool:
     """Whether the submitter's quota has enough free leases for such an item (a gang needs one per member)."""
-    return leases_left(tables, shape[6], shape) >= max(1, shape[5])
+    return leases_left(tables, shape.submitter, shape) >= max(1, shape.gang_size)
 
 
 def account_of(tables: QueueTables, submitter: str) -> SubmitterRecord:
@@ -376,12 +387,12 @@ def cost_of(tables: QueueTables, key: ClassKey) -> int:
     if not weights and not factors and not tables.lengths:
         return TURN
     # An operator's weight overrides a computed one.
-    of_type = weights.get(("type", key[0])) or factors.get(("type", key[0]))
-    of_config = weights.get(("config", key[1])) or factors.get(("config", key[1]))
+    of_type = weights.get(("type", key.work_type)) or factors.get(("type", key.work_type))
+    of_config = weights.get(("config", key.variant)) or factors.get(("config", key.variant))
     type_weight = WEIGHT_DEFAULT if of_type is None else of_type.weight
     config_weight = WEIGHT_DEFAULT if of_config is None else of_config.weight
     cost = TURN * WEIGHT_DEFAULT * WEIGHT_DEFAULT // (type_weight * config_weight)
-    known = tables.lengths.get(key[:2])
+    known = tables.lengths.get((key.work_type, key.variant))
     return cost if known is None else max(1, cost * known.length // USUAL_LENGTH)
 
 
@@ -396,8 +407,8 @@ def due_at(tables: QueueTables, key: ClassKey) -> tuple[int, str, int, ClassKey]
 
     The key is the submitter's next virtual time, then that of the work type and variant. Ties go by name.
     """
-    account = account_of(tables, key[2]).turn + cost_of_submitter(tables, key[2])
-    return account, key[2], tables.classes[key].turn + cost_of(tables, key), key
+    account = account_of(tables, key.submitter).turn + cost_of_submitter(tables, key.submitter)
+    return account, key.submitter, tables.classes[key].turn + cost_of(tables, key), key
 
 
 def after_grant(tables: QueueTables, key: ClassKey) -> tuple[ClassRecord, int, SubmitterRecord | None]:
@@ -408,9 +419,13 @@ def after_grant(tables: QueueTables, key: ClassKey) -> tuple[ClassRecord, int, S
     due, _, due_by_own, _ = due_at(tables, key)
     if tables.version < SHARES_SINCE:
         clock = max(tables.clock, due_by_own)
-        return ClassRecord(key[0], key[1], clock), clock, None
-    clock, own_clock = max(tables.clock, due), max(account_of(tables, key[2]).clock, due_by_own)
-    return ClassRecord(key[0], key[1], own_clock, key[2]), clock, SubmitterRecord(key[2], clock, own_clock)
+        return ClassRecord(key.work_type, key.variant, clock), clock, None
+    clock, own_clock = max(tables.clock, due), max(account_of(tables, key.submitter).clock, due_by_own)
+    return (
+        ClassRecord(key.work_type, key.variant, own_clock, key.submitter),
+        clock,
+        SubmitterRecord(key.submitter, clock, own_clock),
+    )
 
 
 def backoff_ms(limits: Limits, attempt: int, index: int, work_id: str) -> int:

@@ -35,17 +35,21 @@ def run_requirements(requirements: bytes, secrets: Iterable[str], *, needs_new_w
 
 
 def is_run_shape(shape: ShapeKey) -> bool:
-    return shape[0] == RUN_TYPE and needs_code(shape[2])
+    return shape.work_type == RUN_TYPE and needs_code(shape.requirements)
 
 
 def needs_newer_release(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
     """Whether a node (lower-case id) runs a release that would refuse a ``run`` item's config."""
     node = tables.nodes.get(node_id)
-    return node is not None and node.version.startswith(UNNAMED_GAMES_RELEASES) and NEW_WORKER in unpack_map(shape[2])
+    return (
+        node is not None
+        and node.version.startswith(UNNAMED_GAMES_RELEASES)
+        and NEW_WORKER in unpack_map(shape.requirements)
+    )
 
 
 def secrets_of(shape: ShapeKey) -> list[str]:
-    names: list[str] = unpack_map(shape[2]).get("secrets", [])
+    names: list[str] = unpack_map(shape.requirements).get("secrets", [])
     return names
 
 

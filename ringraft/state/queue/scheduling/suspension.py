@@ -29,7 +29,11 @@ def suspended_limit(tables: QueueTables, node_id: str, work_type: str) -> int | 
     for work_id in tables.indexes.leases.get(node_id, ()):
         item = tables.items[work_id]
         started_ms = item.grant.started_log_ms if item.grant is not None else None
-        if item.spec.shape[0] == work_type and started_ms is not None and record.until_log_ms <= started_ms < early_ms:
+        if (
+            item.spec.shape.work_type == work_type
+            and started_ms is not None
+            and record.until_log_ms <= started_ms < early_ms
+        ):
             return None
     return 1
 

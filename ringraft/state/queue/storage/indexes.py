@@ -437,7 +437,7 @@ class Indexes:
     def _add_ready(self, shape: Shape, item: Item) -> None:
         if not shape.ready.size:
             shape.of_class.shapes[shape.key] = shape
-            if shape.key[5]:
+            if shape.key.gang_size:
                 self.gangs[shape.key] = shape
         shape.ready.put(sort_key(item), item.spec.id)
         shape.of_class.ready += 1

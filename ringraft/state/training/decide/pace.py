@@ -55,7 +55,7 @@ def _averaged(before: int | None, took_us: int, units: int) -> int:
 
 
 def _with_pace(tables: TrainingTables, record: PaceRecord, item: Item, took_us: int) -> PaceRecord:
-    minted, key = item.spec.minted, item.spec.shape[:2]
+    minted, key = item.spec.minted, item.spec.shape.type_and_variant
     if minted is None or (campaign := tables.campaigns.get(minted[0])) is None or campaign.born != minted[1]:
         return record
     before = next((one[2] for one in record.paces if one[:2] == key), None)

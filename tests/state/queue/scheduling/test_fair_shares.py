@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.queue.scheduling.policy import cost_of
+from ringraft.state.records import ClassKey
 from tests.state.support import PROFILE, Queue, new_item
 
 OTHERS = ("a", "b", "y", "z")
@@ -50,7 +51,8 @@ class CountedQueue:
                 continue
             self.since[name] += 1
             tables = self.queue.machine.tables
-            bound = cost_of(tables, ("selfplay", "m")) // cost_of(tables, (kind_of(name), name)) + 1
+            own_cost = cost_of(tables, ClassKey("selfplay", "m", ""))
+            bound = own_cost // cost_of(tables, ClassKey(kind_of(name), name, "")) + 1
             assert self.since[name] <= bound, f"{name} had {self.since[name]} grants since m; the bound is {bound}"
 
     def act(self, verb: str, name: str, count: int) -> None:
