@@ -15,8 +15,6 @@ from typing import Final, Protocol
 
 CALL_TIMEOUT_S: Final = 60.0
 """The longest time of one call, with all the pages of a list."""
-LABEL_PATTERN: Final = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$"
-"""The labels that every provider stores unchanged."""
 QUOTED_CHARS_MAX: Final = 300
 """How much of a provider's own text a message quotes."""
 SECRET_PIECE_CHARS: Final = 16

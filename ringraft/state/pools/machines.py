@@ -14,7 +14,6 @@ from ringraft.state.matching import unpack_map
 from ringraft.state.model import Traffic, traffic_sum
 from ringraft.state.pools.records import MachineRecord, PoolRecord, PoolTables
 
-POOLS_SINCE: Final = 7
 MICROS: Final = 1_000_000
 HOUR_MS: Final = 3_600_000
 

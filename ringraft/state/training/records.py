@@ -16,9 +16,6 @@ Use = tuple[int, int, int]
 
 DONE, CANCELLED, FAILED = "DONE", "CANCELLED", "FAILED"
 
-HOLD = "campaigns"
-"""The name of the only ``HeldRecord``."""
-
 
 @record
 class CampaignOrder:

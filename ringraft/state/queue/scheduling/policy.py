@@ -439,9 +439,3 @@ def is_drained(tables: QueueTables, node_id: str) -> bool:
     """Whether a node gets no work. A distrusted node's drain may be forgotten with the node, but not its distrust."""
     name = node_id.lower()
     return name in tables.drained or name in tables.distrusts
-
-
-def is_distrusted(tables: QueueTables, node_id: str, wall_ms: int) -> bool:
-    """Whether what a node completed at this time does not count."""
-    record = tables.distrusts.get(node_id.lower())
-    return record is not None and wall_ms >= record.since_wall_ms
