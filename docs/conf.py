@@ -8,11 +8,10 @@ from pathlib import Path
 from sphinx.application import Sphinx
 
 ROOT = Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT), str(ROOT / "docs")]
+sys.path.insert(0, str(ROOT))
 
-import generated_pages  # noqa: E402 - found by the path above
-
-import ringraft  # noqa: E402
+import ringraft  # noqa: E402 - found by the path above
+from docs import generated_pages  # noqa: E402
 
 project = "ringraft"
 version = release = ringraft.__version__

@@ -1,4 +1,8 @@
-"""Generates the reference pages from the code: settings, commands, the REST API and legacy variables."""
+"""Generates reference pages from the code.
+
+``python -m docs.generated_pages`` writes the tables in ``docs/reference/generated``, which are committed. The pages of
+settings, commands and routes are made only for the site: a checkout has defaults.yaml, ``--help`` and /openapi.json.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,8 @@ from typing import Any
 
 import click
 
+from docs.tables import operations, training
+from docs.tables.render import cell
 from ringraft.api.app import route_table
 from ringraft.api.server import openapi
 from ringraft.api.server.verbs import Submission
@@ -16,9 +22,24 @@ from ringraft.cli.main import ringraft
 from ringraft.config import defaults_text, load_settings
 from ringraft.settings.aliases import ALIASES, SWITCHES
 
+COMMITTED = Path(__file__).resolve().parent / "reference" / "generated"
+NOTE = "This page is generated from the source by `python -m docs.generated_pages`. Do not edit it."
+
+
+def committed_pages() -> dict[Path, str]:
+    """The text that each committed page should have."""
+    pages = {
+        "Fields": [*training.FIELDS, *operations.FIELDS],
+        "Limits": [*training.LIMITS, *operations.LIMITS],
+    }
+    return {
+        COMMITTED / f"{title.lower()}.md": "\n".join([f"# {title}\n", NOTE, *tables, ""])
+        for title, tables in pages.items()
+    }
+
 
 def write(directory: Path) -> None:
-    """Write every page; one that has not changed is left alone, so that a second build is quick."""
+    """Write the site's pages; one that has not changed is left alone, so that a second build is quick."""
     directory.mkdir(exist_ok=True)
     pages = {"settings": settings(), "commands": commands(), "api": rest(), "aliases": aliases()}
     for name, lines in pages.items():
@@ -93,6 +114,6 @@ def aliases() -> Iterator[str]:
         yield f"| `{name}=true` | `{key}: {value}` |"
 
 
-def cell(text: str) -> str:
-    """Escape text for a table cell."""
-    return " ".join(text.split()).replace("|", "\\|")
+if __name__ == "__main__":
+    for page, content in committed_pages().items():
+        page.write_text(content, "utf-8")

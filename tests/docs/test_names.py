@@ -1,4 +1,4 @@
-"""The commands, options, settings and links in README.md and ``docs/`` exist."""
+"""The commands, options, settings and links in README.md and ``docs/`` exist, and the generated tables are current."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from pathlib import Path
 import click
 import pytest
 
+from docs.generated_pages import COMMITTED, committed_pages
+from docs.tables.render import fields
+from ringraft.base.schema import Field, Integer, Nullable, Object
 from ringraft.cli.main import ringraft
 from ringraft.settings.convert import setting_types
 from tests.docs.pages import PAGES, listed
@@ -39,15 +42,27 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", [*PAGES, *(str(path.relative_to(ROOT)) for path in committed_pages())])
 def test_every_link_and_setting_of_a_page_exists(page: str) -> None:
     text = (ROOT / page).read_text("utf-8")
     for target, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", text):
         path = ((ROOT / page).parent / target).resolve() if target else ROOT / page
-        assert path.exists() and path.parent.name != "generated", f"{page}: {target}"
+        assert path.exists() and path.parent != ROOT / "docs" / "generated", f"{page}: {target}"
         assert page == "README.md" or path.is_relative_to(ROOT / "docs"), f"{page}: {target} is not in the docs site"
         assert not anchor or anchor in anchors(path), f"{page}: {target}#{anchor}"
     sections = {key.partition(".")[0] for key in setting_types()}
     for section, name in re.findall(r"`([a-z]+)\.([a-z_]+)`", text):
         if section in sections and name not in ("py", "md", "yaml", "json", "jsonl", "db"):
             assert f"{section}.{name}" in setting_types(), f"{page}: {section}.{name}"
+
+
+def test_the_generated_pages_are_current() -> None:
+    found = {path: path.read_text("utf-8") for path in COMMITTED.glob("*.md")}
+    assert found == committed_pages(), "run python -m docs.generated_pages, and commit its pages"
+
+
+def test_a_table_takes_a_fields_range_and_refuses_one_without_a_description() -> None:
+    described = Object({"count": Field(Nullable(Integer(1, 5000)), "How many.", required=True)})
+    assert fields("Cards", {"gpu": Field(described)}).endswith("| `gpu.count` | 1 to 5,000 (required) | How many. |")
+    with pytest.raises(ValueError, match="`count` has no description"):
+        fields("Cards", {"count": Field(Integer())})
