@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from docs.tables import operations, training
+from docs.tables import operations, problems, training
 from docs.tables.render import cell
 from ringraft.api.app import route_table
 from ringraft.api.server import openapi
@@ -31,6 +31,7 @@ def committed_pages() -> dict[Path, str]:
     pages = {
         "Fields": [*training.FIELDS, *operations.FIELDS],
         "Limits": [*training.LIMITS, *operations.LIMITS],
+        "Problems": problems.TABLES,
     }
     return {
         COMMITTED / f"{title.lower()}.md": "\n".join([f"# {title}\n", NOTE, *tables, ""])
@@ -115,5 +116,6 @@ def aliases() -> Iterator[str]:
 
 
 if __name__ == "__main__":
+    COMMITTED.mkdir(exist_ok=True)
     for page, content in committed_pages().items():
         page.write_text(content, "utf-8")

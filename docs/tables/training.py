@@ -2,5 +2,121 @@
 
 from __future__ import annotations
 
-FIELDS: list[str] = []
-LIMITS: list[str] = []
+from collections.abc import Collection
+
+from docs.tables.render import fields, limits, size
+from ringraft.api.training import experiments, file_names, loops, plans
+from ringraft.archive import search
+from ringraft.base import bundle
+from ringraft.base.schema import Field, Object
+from ringraft.duties.notify import delivery
+from ringraft.games import document, manifest, viewer
+from ringraft.state.cluster.decide import distrust
+from ringraft.state.notices import decide as notices
+from ringraft.state.training import datasets, play_stats, volumes
+from ringraft.state.training.decide import (
+    campaign,
+    change,
+    cost,
+    dataset,
+    exclusion,
+    game,
+    generation,
+    health,
+    loop,
+    loop_items,
+    play,
+    rollback,
+)
+from ringraft.training.history import workers
+from ringraft.training.planners import checking, cmaes, judging, pairing, tournament
+from ringraft.training.ratings import fit
+from ringraft.worker.files import artifacts, checkpoint_files
+from ringraft.worker.process import answers
+
+OF_THE_RUN = ("board_type", "name")
+"""A command's first argument stands for these fields."""
+
+
+def _without(body: Object, names: Collection[str]) -> dict[str, Field]:
+    return {name: field for name, field in body.fields.items() if name not in names}
+
+
+FIELDS = [
+    fields("game.yaml", _without(manifest.GAME, manifest.PLACEHOLDERS)),
+    fields(
+        "A stage", manifest.STAGE_FIELDS | {stage: Field(Object(own)) for stage, own in manifest.OWN_FIELDS.items()}
+    ),
+    fields("A loop", _without(loops.KIND.body, OF_THE_RUN)),
+    fields("A gauntlet", _without(plans.GAUNTLET.body, (*OF_THE_RUN, "candidate"))),
+]
+
+GAMES = {
+    "Registered games": f"{game.GAMES_MAX}",
+    "Earlier versions of a game that are kept": f"{game.VERSIONS_KEPT}",
+    "game.yaml": f"{size(manifest.BYTES_MAX)}, {document.DEPTH_MAX} levels deep",
+    "A fixed agent's name": f"{manifest.AGENT_CHARS_MAX} letters, digits, `_`, `.` and `-`",
+    "A game's directory, without ignored files": f"{size(bundle.BUNDLE_BYTES_MAX)}, {bundle.BUNDLE_FILES_MAX:,} files",
+    "`{state}`": f"`data.file_bytes_max` in all, {checkpoint_files.ENTRIES_MAX:,} files",
+    "A model": f"`data.file_bytes_max`; as a directory, {artifacts.FILES_MAX:,} files",
+    "A result": f"{size(answers.ANSWER_BYTES_MAX)}, of which `queue.payload_bytes_max` are stored",
+    "`passes` of a training": f"{health.PASSES_MAX:,}",
+}
+RUNS = {
+    "Loops on record": f"{loop.LOOPS_MAX}; then the one that ended first is dropped, and cannot be resumed",
+    "Generations in a loop's status": f"the newest {loop_items.HISTORY_MAX}",
+    "Generations on record": f"{generation.GENERATIONS_MAX:,}; then the longest run forgets its oldest origins",
+    "Changes of a run's settings and code": f"the newest {change.CHANGES_MAX}, within {size(change.CHANGES_BYTES_MAX)}",
+    "Rollbacks of a run": f"{rollback.ROLLBACKS_MAX}",
+    "Runs whose cost is kept": f"the {cost.COSTS_MAX:,} last active ones, with {cost.MILESTONES_MAX:,} models each",
+    "Banned workers": f"{distrust.DISTRUSTS_MAX:,}",
+}
+DATASETS = {
+    "Datasets": f"{dataset.DATASETS_MAX:,}; the games of a further one are not listed until you delete another",
+    "Files of a window": f"{datasets.WINDOW_FILES_MAX:,}",
+    "Files that a fork starts with": f"the newest {datasets.WINDOW_FILES_MAX:,}, or as far back as its window reaches",
+    "Files in a training's `config.files`": f"the newest {datasets.CONFIG_FILES_MAX}",
+    "Exclusions of a dataset": f"{exclusion.RULES_MAX:,}",
+    "Exclusions by generation or version alone": f"{exclusion.BROAD_RULES_MAX}",
+    "Files among which `--file` looks up a name": f"the newest {file_names.NAMES_MAX:,}",
+    "Volumes of a dataset": f"{volumes.VOLUMES_MAX:,}; then it forgets its oldest files",
+    "Volumes that windows use at once": f"{volumes.OPENED_MAX}",
+    "Further files that are listed while no volume can be stored": f"{volumes.UNSEALED_FILES_MAX:,}",
+}
+MATCHES = {
+    "Rating games after one gate": f"{judging.RATING_GAMES_MAX}",
+    "Agents in one fit": f"{fit.UNKNOWNS_MAX:,}; a difference across two fits gets a wider interval",
+    "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
+    "Agents of a tournament": f"{pairing.AGENTS_MAX}",
+    "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",
+    "Weights of a CMA-ES search": f"{cmaes.DIMENSIONS_MAX}",
+    "Results by which workers are compared": f"the newest {workers.RESULTS_KEPT:,}",
+    "Pairs of worker and opponent that a gate checks": f"{checking.SHARES_MAX}; the games of further ones always count",
+    "Workers whose results a campaign can take back": f"the last {campaign.WORKERS_MAX}",
+}
+RECORDS = {
+    "`stats` of a result": f"{play_stats.NAMES_MAX} names of {play_stats.NAME_CHARS_MAX} characters, "
+    f"with values within ±{play_stats.VALUE_MAX:g}",
+    "A generation's records of each stage": f"{play.ITEMS_MAX} items of {play.FILES_MAX} files, "
+    f"{size(play.BYTES_MAX)} in all",
+    "Generations that keep them": f"the newest {play.RECENT_GENERATIONS:,}, and one in {play.OLDER_STRIDE} older ones",
+    "The viewer's file": f"{viewer.GAMES_MAX} games, {size(viewer.BYTES_MAX)}",
+    "A game in it": f"{viewer.PLAYERS_MAX} players, {viewer.POSITIONS_MAX:,} positions of {viewer.ROWS_MAX} rows",
+    "A text or a row in it": f"{viewer.TEXT_CHARS_MAX} characters",
+}
+WATCHING = {
+    "Receivers": f"{notices.RECEIVERS_MAX}",
+    "Notices that wait for a receiver": f"the newest {notices.NOTICES_MAX}; its next message counts the dropped ones",
+    "Messages to a receiver": f"{delivery.BURST} in {delivery.BURST_S:g} s, and then one every {delivery.GAP_S:g} s",
+    "Notices in a message": f"{delivery.PARTS_MAX}",
+    "Groups that are counted apart": f"{notices.GROUPS_MAX}",
+    "Finished items that a search covers": f"the newest {search.FINISHED_MAX:,}; a group or an id is found at any age",
+}
+LIMITS = [
+    limits("Games", GAMES),
+    limits("Runs", RUNS),
+    limits("Datasets", DATASETS),
+    limits("Matches", MATCHES),
+    limits("Game records", RECORDS),
+    limits("Notifications and search", WATCHING),
+]

@@ -32,7 +32,7 @@ FILES_MAX: Final = 512
 PARAMS_MAX: Final = 256
 POPULATION_MAX: Final = 64
 """Maximum candidates in one generation of a CMA-ES search."""
-PLAYERS: Final = Field(Integer(2, PLAYERS_MAX), "The number of players; the game's default when left out.", refers=True)
+PLAYERS: Final = Field(Integer(2, PLAYERS_MAX), "The number of players. Default: the game's.", refers=True)
 PARAMS: Final = Field(
     Map(Anything(), PARAMS_MAX),
     "Overrides of the game's default parameters, which `GET /games/{name}` lists.",
@@ -57,32 +57,45 @@ NAMED_AGENT: Final = String(
 MODEL_FIELDS: Final = ("model", "candidate", "opponent", "opponents", "agents", "seats")
 """The fields of a config or a request that name models."""
 
+GAMES_PER_ITEM: Final = 20
+GAMES_PER_ROUND: Final = 40
+DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
+"""The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
+ELO0, ELO1 = 0.0, 50.0
+ALPHA, BETA = 0.05, 0.05
+RATING_SHARE: Final = 0.2
+"""With 0.1, a default loop that gains 15 Elo a generation has no "Yes" after 20 of them in a quarter of the runs."""
+
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(
         Integer(1, GAMES_MAX),
-        "Maximum games against one opponent. When left out, as many as alpha and beta need, from 400 to 10,000: "
-        "1,300 for the default test with two players.",
+        "The most games against one opponent. "
+        f"Default: as many as `alpha` and `beta` need, from {DEFAULT_GAMES_MIN} to {DEFAULT_GAMES_MAX:,}.",
     ),
-    "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent in each round; 40 when left out."),
-    "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+    "games_per_round": Field(Integer(1, GAMES_MAX), f"Games per opponent in each round. Default: {GAMES_PER_ROUND}."),
+    "games_per_item": Field(Integer(1, GAMES_MAX), f"Games per item. Default: {GAMES_PER_ITEM}.", refers=True),
     "simulations": Field(
         Integer(1, SIMULATIONS_MAX),
-        "Simulations per move for a model not written as MODEL@SIMULATIONS; 32 when left out.",
+        f"Simulations per move for a model not written as MODEL@SIMULATIONS. Default: {SIMULATIONS}.",
     ),
-    "elo0": Field(Number(-1000, 1000), "Elo difference of the null hypothesis; 0 when left out.", refers=True),
-    "elo1": Field(Number(-1000, 1000), "Elo difference of the alternative hypothesis; 50 when left out.", refers=True),
-    "alpha": Field(Number(0.001, 0.4), "The test's false positive rate; 0.05 when left out."),
-    "beta": Field(Number(0.001, 0.4), "The test's false negative rate; 0.05 when left out."),
+    "elo0": Field(
+        Number(-1000, 1000), f"A candidate with this lead in Elo should fail. Default: {ELO0:g}.", refers=True
+    ),
+    "elo1": Field(
+        Number(-1000, 1000), f"A candidate with this lead in Elo should pass. Default: {ELO1:g}.", refers=True
+    ),
+    "alpha": Field(Number(0.001, 0.4), f"The highest chance of passing with a lead of `elo0`. Default: {ALPHA}."),
+    "beta": Field(Number(0.001, 0.4), f"The highest chance of failing with a lead of `elo1`. Default: {BETA}."),
 }
 """The parameters of a candidate's sequential probability ratio test."""
 
 JUDGING_FIELDS: Final[Mapping[str, Field]] = {
     "gate": Field(
-        Boolean(), "With false, every model that can play a game becomes the best; the game's `gate` when left out."
+        Boolean(), "With false, every model that can play a game becomes the best. Default: the game's `gate`."
     ),
     "rating_share": Field(
         Number(0, 0.5),
-        "The share of all games in which the best model plays earlier ones, to measure the gain; 0.2 when left out.",
+        f"The share of all games in which the best model plays earlier ones, to be rated. Default: {RATING_SHARE}.",
     ),
 }
 """The fields that loops and campaigns have in common for judging a model."""

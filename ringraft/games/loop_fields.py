@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.base.schema import Boolean, Choice, Field, Integer, Nullable, Number
-from ringraft.games.arguments import GAMES_MAX, JUDGING_FIELDS, SIMULATIONS_MAX
+from ringraft.games.arguments import GAMES_MAX, GAMES_PER_ITEM, JUDGING_FIELDS, SIMULATIONS_MAX
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
 
 GENERATIONS_MAX: Final = 1_000_000
@@ -14,32 +14,54 @@ GENERATION_GAMES_MAX: Final = 1_000_000
 DOLLARS_MAX: Final = 10_000_000
 WINDOWS: Final = ("window", "window_games")
 
+GENERATIONS: Final = 3
+GENERATION_GAMES: Final = 200
+GATE_GAMES: Final = 40
+FINAL_GAMES: Final = 200
+THRESHOLD: Final = 0.55
+WINDOW: Final = 60
+PLAY_SIMULATIONS: Final = 50
+FIRST_SIMULATIONS: Final = 8
+EPOCHS: Final = 10
+
 SAFEGUARDS: Final[Mapping[str, Field]] = {
     "on_collapse": Field(
         Choice(("warn", "pause", "rollback")),
-        "What the loop does when a model falls 300 Elo below its strongest ancestor; `warn` when left out. "
+        "What the loop does when a model falls far below its strongest ancestor. By default it only warns. "
         "`rollback` goes back to that one with its settings and code, and pauses at the next fall.",
     ),
-    "on_plateau": Field(Choice(("warn", "pause")), "What it does when its models stop improving; `warn` if left out."),
+    "on_plateau": Field(
+        Choice(("warn", "pause")), "What the loop does when its models stop improving. By default it only warns."
+    ),
     "budget": Field(
         Nullable(Number(0, DOLLARS_MAX, above=True)), "Pause once the loop has cost this many dollars; null for never."
     ),
 }
 LOOP_FIELDS: Final[Mapping[str, Field]] = {
     "endless": Field(Boolean(), "Run self-play, training and rating side by side until the loop is cancelled."),
-    "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
-    "num_games": Field(Integer(1, GENERATION_GAMES_MAX), "Self-play games per generation; 200 when left out."),
+    "generations": Field(
+        Integer(1, GENERATIONS_MAX), f"Rounds of self-play, training and gate. Default: {GENERATIONS}."
+    ),
+    "num_games": Field(
+        Integer(1, GENERATION_GAMES_MAX), f"Self-play games per generation. Default: {GENERATION_GAMES}."
+    ),
     "games_per_item": Field(
         Integer(1, GAMES_MAX),
-        "Games per work item. When left out 20, or in a loop with an end a 500th of `num_games` if that is more.",
+        f"Games per item. Default: {GAMES_PER_ITEM}, or more if a loop with an end would have too many items.",
         refers=True,
     ),
-    "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
-    "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
-    "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
+    "simulations": Field(
+        Integer(1, SIMULATIONS_MAX),
+        f"Simulations per move with a model. Default in built-in games: {PLAY_SIMULATIONS}.",
+    ),
+    "first_simulations": Field(
+        Integer(1, SIMULATIONS_MAX),
+        f"Simulations per move without a model. Default in built-in games: {FIRST_SIMULATIONS}.",
+    ),
+    "epochs": Field(Integer(1, 1000), f"Epochs per training. Default in built-in games: {EPOCHS}."),
     "window": Field(
         Integer(1, WINDOW_FILES_MAX),
-        "Train on the newest items that hold this many files; by default 60, or all new games if more.",
+        f"Train on the newest items that hold this many files. Default: {WINDOW}, or all new games if that is more.",
     ),
     "window_games": Field(
         Integer(1, COUNT_MAX),
@@ -52,15 +74,14 @@ LOOP_FIELDS: Final[Mapping[str, Field]] = {
         refers=True,
     ),
     "judge_games": Field(
-        Integer(2, GAMES_MAX), "Games that each new model plays against the best one; 40 when left out."
+        Integer(2, GAMES_MAX), f"Games of the gate, in which a new model plays the best one. Default: {GATE_GAMES}."
     ),
     "final_games": Field(
-        Integer(2, GAMES_MAX), "Games that the loop's last model plays against its first; 200 when left out."
+        Integer(2, GAMES_MAX), f"Games that the loop's last best model plays against its first. Default: {FINAL_GAMES}."
     ),
     "threshold": Field(
         Number(0.5, 1),
-        "The score against the best model that a new model needs to replace it; 0.55 if left out. "
-        "0.5 is an even score for any number of players.",
+        f"The score that passes the gate, where 0.5 is even for any number of players. Default: {THRESHOLD}.",
     ),
     **JUDGING_FIELDS,
     **SAFEGUARDS,

@@ -29,16 +29,19 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document
-from ringraft.games.description import OPTIONS
+from ringraft.games.description import OPTIONS, PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_fields import LOOP_FIELDS
+from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.worker.files.artifacts import data_matcher
+from ringraft.worker.process import stopping
 
 FILE_NAME: Final = "game.yaml"
 BYTES_MAX: Final = 65_536
 """Maximum size of game.yaml, which is sent in a request and parsed by the receiving node."""
 NAME_CHARS_MAX: Final = 48
 PLAYERS_MIN, PLAYERS_MAX = 2, 8
+AGENT_DEFAULT: Final = "random"
 AGENTS_MAX: Final = 64
 AGENT_CHARS_MAX: Final = 80
 FAULTS_MAX: Final = 50
@@ -67,30 +70,45 @@ _AGENT: Final = String(AGENT_CHARS_MAX, 1, r"^(?![0-9a-fA-F]{64}\Z)[A-Za-z0-9][A
 _VARIABLE: Final = String(BYTES_MAX, 1, r"^[A-Za-z_][A-Za-z0-9_]*$", "a variable's name")
 _PARAMETER: Final = String(BYTES_MAX, 1, r"^[A-Za-z0-9_][A-Za-z0-9_.-]*$", "a parameter's name")
 _ENV: Final = Field(
-    Map(String(BYTES_MAX), VALUES_MAX, _VARIABLE), fix="write a map of NAME: value, with the value in quotes"
+    Map(String(BYTES_MAX), VALUES_MAX, _VARIABLE),
+    "Environment variables, without placeholders. The game's reach the setup and all stages; a stage's override them.",
+    fix="write a map of NAME: value, with the value in quotes",
 )
 _COMMAND_FIX: Final = "write a list such as [python3, play.py]"
 
-_STAGE_FIELDS: Final = {
-    "command": Field(Anything(), required=True, fix=_COMMAND_FIX),
+STAGE_FIELDS: Final = {
+    "command": Field(
+        Anything(), "The program and its arguments, as a list or a string.", required=True, fix=_COMMAND_FIX
+    ),
     "env": _ENV,
-    "requirements": Field(REQUIREMENTS, fix="write a map such as {cpus: 2, gpu: {count: 1}}"),
-    "timeout_s": Field(TIMEOUT_S, fix="write seconds, without a unit"),
-    "grace_s": Field(GRACE_S, fix="write seconds, without a unit"),
-    "max_attempts": Field(ATTEMPTS),
-    "warm": Field(Boolean()),
+    "requirements": Field(
+        REQUIREMENTS,
+        "`gpu`, `cpus`, `memory_gb` and `labels`, as for any item. A stage that asks for no GPU sees none.",
+        fix="write a map such as {cpus: 2, gpu: {count: 1}}",
+    ),
+    "timeout_s": Field(TIMEOUT_S, "The time limit of one attempt.", fix="write seconds, without a unit"),
+    "grace_s": Field(
+        GRACE_S,
+        f"Seconds between SIGTERM and SIGKILL, unless the item has its own. Default: {stopping.GRACE_S:g}.",
+        fix="write seconds, without a unit",
+    ),
+    "max_attempts": Field(ATTEMPTS, f"How often an item is tried. Default: {ATTEMPTS_DEFAULT}."),
+    "warm": Field(Boolean(), "With true, the command keeps running between items."),
 }
 """The fields of every stage."""
-_OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
+OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     "selfplay": {
         "data": Field(
             Array(String(256, 1), PATTERNS_MAX, 1),
+            "The files that go to trainings, as one or more patterns in the syntax of `.gitignore`. "
+            "An item fails if none matches. Default: all files.",
             fix='write a pattern in quotes such as "**/*.npz", or a list of them',
         )
     },
     "tune": {
         "weights": Field(
             Array(Number(-sys.float_info.max, sys.float_info.max), VALUES_MAX, 1),
+            "The vector that CMA-ES starts from.",
             fix="write a list of numbers such as [0.5, 0, -1]",
         )
     },
@@ -107,36 +125,60 @@ _LOOP: Final = Object(
         ),
     },
 )
-_GAME: Final = Object(
+GAME: Final = Object(
     {
         "name": Field(
             String(NAME_CHARS_MAX, 1, f"^{NAME.pattern}$", "a game's name"),
+            "The game's name, of letters, digits, `_` and `-`.",
             required=True,
             fix="write a line such as 'name: my_game'",
         ),
         "players": Field(
-            Array(Integer(PLAYERS_MIN, PLAYERS_MAX), VALUES_MAX, 1), fix="write 2, or a list such as [2, 3, 4]"
+            Array(Integer(PLAYERS_MIN, PLAYERS_MAX), VALUES_MAX, 1),
+            f"A number of players from {PLAYERS_MIN} to {PLAYERS_MAX}, or a list whose first entry is the usual one. "
+            f"Default: {PLAYERS_DEFAULT}.",
+            fix="write 2, or a list such as [2, 3, 4]",
         ),
-        "setup": Field(Anything()),
-        "setup_files": Field(SETUP_FILES, fix="write a list of paths such as [pyproject.toml, uv.lock]"),
-        "setup_secrets": Field(Array(VARIABLE, SECRETS_MAX), fix="write a list of names in worker.secrets"),
+        "setup": Field(
+            Anything(), "A command without placeholders that runs once on each worker, in the game's directory."
+        ),
+        "setup_files": Field(
+            SETUP_FILES,
+            "The paths that the setup depends on. A version in which they are the same reuses it. Default: all.",
+            fix="write a list of paths such as [pyproject.toml, uv.lock]",
+        ),
+        "setup_secrets": Field(
+            Array(VARIABLE, SECRETS_MAX),
+            "Names in `worker.secrets` that only the setup gets, as variables. It fails on a worker that lacks one. "
+            "`game check` takes them from your environment.",
+            fix="write a list of names in worker.secrets",
+        ),
         "env": _ENV,
-        "params": Field(Map(Anything(), VALUES_MAX, _PARAMETER), fix="write a map of name: default"),
+        "params": Field(
+            Map(Anything(), VALUES_MAX, _PARAMETER),
+            "The defaults of `{params.NAME}`.",
+            fix="write a map of name: default",
+        ),
         "agents": Field(
             Array(_AGENT, AGENTS_MAX, 1, unique=True),
+            f"The fixed agents that `match` knows. The first anchors the ratings. Default: `{AGENT_DEFAULT}`.",
             fix="list different names of letters, digits, _, . and -; 64 hex digits would mean a model's SHA-256",
         ),
-        "gate": Field(Boolean()),
-        "loop": Field(_LOOP, fix="write fields of 'ringraft loop start' on indented lines, as in 'num_games: 400'"),
+        "gate": Field(Boolean(), "With false, every new model that can play a game becomes the best."),
+        "loop": Field(
+            _LOOP,
+            "Defaults for the settings of the game's loops.",
+            fix="write fields of 'ringraft loop start' on indented lines, as in 'num_games: 400'",
+        ),
         **{
             stage: Field(
-                Object({**_STAGE_FIELDS, **_OWN_FIELDS.get(stage, {})}),
+                Object({**STAGE_FIELDS, **OWN_FIELDS.get(stage, {})}),
                 fix="put the command on an indented line below it, after 'command:'",
             )
             for stage in PLACEHOLDERS
         },
     },
-    refused=dict.fromkeys(_STAGE_FIELDS, "belongs to a stage; indent it under that stage"),
+    refused=dict.fromkeys(STAGE_FIELDS, "belongs to a stage; indent it under that stage"),
 )
 
 
@@ -226,11 +268,11 @@ def parse(data: bytes) -> Manifest:
         raise ManifestError([f"{FILE_NAME}: {error}"]) from None
     if not isinstance(root, dict):
         raise ManifestError([f"{FILE_NAME}: is {shown(root)}; it must be a map with lines such as 'name: nim'"])
-    fields = coerce(_GAME, root, is_null)
-    faults = [(fault.path, fault.message) for fault in Checker(_GAME).faults(fields)] + list(_broken_rules(fields))
+    fields = coerce(GAME, root, is_null)
+    faults = [(fault.path, fault.message) for fault in Checker(GAME).faults(fields)] + list(_broken_rules(fields))
     if faults:
         raise ManifestError([f"{FILE_NAME}: {field}: {message}" for field, message in faults[:FAULTS_MAX]])
-    players = tuple(dict.fromkeys(fields.get("players", [2])))
+    players = tuple(dict.fromkeys(fields.get("players", [PLAYERS_DEFAULT])))
     return Manifest(
         name=fields["name"],
         players=players,
@@ -238,7 +280,7 @@ def parse(data: bytes) -> Manifest:
         env=fields.get("env", {}),
         params={name: parameter_value(value) for name, value in fields.get("params", {}).items()},
         spelled_params={name: _spelled(value) for name, value in fields.get("params", {}).items()},
-        agents=tuple(fields.get("agents", ["random"])),
+        agents=tuple(fields.get("agents", [AGENT_DEFAULT])),
         stages={name: _stage(name, fields[name], players) for name in PLACEHOLDERS if name in fields},
         gate=fields.get("gate", True),
         setup_files=tuple(fields.get("setup_files", ())),

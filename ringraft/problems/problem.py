@@ -66,7 +66,7 @@ class Notice(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Problem:
     kind: str
-    """A public name from a fixed set, because it labels a metric."""
+    """A public name from a fixed set, because it labels a metric. docs/tables/problems.py describes each."""
     subject: str
     """The node, loop, pool, dataset or other thing that has the problem. Empty for the whole cluster."""
     severity: Severity

@@ -16,6 +16,7 @@ from ringraft.api.training.progress import lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Array, Field, Integer, Object
+from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.games.description import players_of
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
@@ -23,7 +24,6 @@ from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import name_of, params_of
 from ringraft.training.history.matches import is_match, match_view
 from ringraft.training.history.progress import newest_matches
-from ringraft.training.planners.gauntlet import GAMES_PER_ITEM
 from ringraft.training.planners.steps import STEPS_MAX
 
 GAMES: Final = 200

@@ -267,7 +267,7 @@ The main settings, with their defaults unless game.yaml has others:
   from=RUN@N        fork this new run from that generation
   games_from=RUN    play no games, and train on those of that run
 
-docs/reference/training.md lists all settings."""
+docs/reference/generated/fields.md lists all settings."""
 KIND = plans.Kind(
     Loops, "training loop", ABOUT, SETTINGS, "hex5 generations=4 --wait",
     _advance,

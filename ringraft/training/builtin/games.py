@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from ringraft.base.schema import Checker, Object
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.description import Description, Params, Tuning
+from ringraft.games.loop_fields import EPOCHS, FIRST_SIMULATIONS, PLAY_SIMULATIONS
 from ringraft.state.training.games import OPEN_SPIEL
 from ringraft.training.builtin import arguments, openspiel
 from ringraft.training.builtin.boards import BOARDS, Board, board
@@ -22,8 +23,8 @@ UNPLAYABLE: Final = {name: why for name, why in openspiel.catalog().items() if i
 """The games of OpenSpiel that the built-in search cannot play, with the reason."""
 BASELINES: Final = ("random", "mcts-16", "mcts-64")
 DEFAULTS: Final = {
-    "selfplay": {"simulations": 50, "first_simulations": 8},
-    "train": {"epochs": 10},
+    "selfplay": {"simulations": PLAY_SIMULATIONS, "first_simulations": FIRST_SIMULATIONS},
+    "train": {"epochs": EPOCHS},
     "match": {"simulations": SIMULATIONS},
 }
 WEIGHT_MAX: Final = 100.0

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import msgpack
 
+from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.commands import NoteCheck
 from ringraft.state.model import NewItem, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
@@ -20,7 +21,6 @@ from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
 from ringraft.training.history.loops import settings_of
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.game import GAME_KEYS
-from ringraft.training.planners.gauntlet import GAMES_PER_ITEM
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.planning import PLANNER_FAULTS
 from ringraft.training.ratings import decline

@@ -6,11 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base.run_name import UNNAMED as UNNAMED
+from ringraft.games.loop_fields import THRESHOLD
 from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.training.planners.loop import THRESHOLD, Loop
+from ringraft.training.planners.loop import Loop
 from ringraft.worker.task import ArgumentError
 
 NAMES_SHOWN: Final = 10

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.games.arguments import JUDGING_FIELDS
+from ringraft.games.loop_fields import THRESHOLD
 from ringraft.training.planners.game import GAME_KEYS
-from ringraft.training.planners.loop import THRESHOLD, Loop
+from ringraft.training.planners.loop import Loop
 
 UNUSED: Final = ("generations", "final_games", "seed")
 """The fields of a loop that have no effect on an endless one."""

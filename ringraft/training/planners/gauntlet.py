@@ -20,7 +20,21 @@ from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.games import repeats
-from ringraft.games.arguments import JUDGING_FIELDS, NAMED_AGENT, PARAMS, PLAYERS, SPRT_FIELDS
+from ringraft.games.arguments import (
+    ALPHA,
+    BETA,
+    DEFAULT_GAMES_MAX,
+    DEFAULT_GAMES_MIN,
+    ELO0,
+    ELO1,
+    GAMES_PER_ITEM,
+    GAMES_PER_ROUND,
+    JUDGING_FIELDS,
+    NAMED_AGENT,
+    PARAMS,
+    PLAYERS,
+    SPRT_FIELDS,
+)
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
@@ -35,10 +49,6 @@ from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
-GAMES_PER_ITEM: Final = 20
-GAMES_PER_ROUND: Final = 40
-DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
-"""The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
 TURNS: Final = 1000
 """A gauntlet does not know how many came before it, so it takes one of this many turns of opponents at random."""
 SHOWN_DIGITS: Final = 4
@@ -103,10 +113,10 @@ class Gauntlet:
             raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
         try:
             test = Sprt(
-                config.get("elo0", 0.0),
-                config.get("elo1", 50.0),
-                config.get("alpha", 0.05),
-                config.get("beta", 0.05),
+                config.get("elo0", ELO0),
+                config.get("elo1", ELO1),
+                config.get("alpha", ALPHA),
+                config.get("beta", BETA),
                 game.players,
             )
         except ValueError as fault:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
 
+from ringraft.games.arguments import RATING_SHARE
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import CLUSTER_FIELD
@@ -22,8 +23,6 @@ from ringraft.training.planners.game import Game
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.seeds import derived_seed
 
-RATING_SHARE: Final = 0.2
-"""With 0.1, a default loop that gains 15 Elo a generation has no "Yes" after 20 of them in a quarter of the runs."""
 RATING_GAMES_MAX: Final = 400
 """The most rating games after one decision. They measure a model to about 35 Elo."""
 RATING_OPPONENTS_MAX: Final = 4

@@ -10,13 +10,22 @@ from ringraft.base.schema import ID, INTEGER_MAX, Anything, Field, Integer, Map,
 from ringraft.games.arguments import (
     CONTENT,
     GAMES_MAX,
+    GAMES_PER_ITEM,
     GENERATION,
     NAMED_MODEL,
     PARAMS,
     PLAYERS,
     TRAINING,
 )
-from ringraft.games.loop_fields import LOOP_FIELDS
+from ringraft.games.loop_fields import (
+    FINAL_GAMES,
+    GATE_GAMES,
+    GENERATION_GAMES,
+    GENERATIONS,
+    LOOP_FIELDS,
+    THRESHOLD,
+    WINDOW,
+)
 from ringraft.state.legacy import file_lists
 from ringraft.training.catalog import BOARD
 from ringraft.training.planners.game import Game
@@ -25,11 +34,8 @@ from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
 
-GAMES_PER_ITEM: Final = 20
 PLAY_ITEMS: Final = STEPS_MAX // 2
 """By default a generation has at most so many self-play items, which leaves room in its step for the rating games."""
-THRESHOLD: Final = 0.55
-WINDOW: Final = 60
 WINDOW_MAX: Final = file_lists.FILES_MAX
 """The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 
@@ -38,22 +44,24 @@ BODY: Final = Object(
         "board_type": BOARD,
         "num_players": PLAYERS,
         "params": replace(PARAMS, always_valid=Map(Anything(), 0)),
-        "name": Field(ID, "An experiment, with its own games, state and models. Starting it again continues it."),
-        "from": Field(GENERATION, "Fork: start a new experiment with the model, state and games of this generation."),
+        "name": Field(
+            ID, "The name of the run, which has its own games, state and models. Starting it again continues it."
+        ),
+        "from": Field(GENERATION, "Fork: start a new run with the model, state and games of this generation."),
         "games_from": Field(
             Nullable(TRAINING),
-            "Play no games, and train on those of this experiment; `-` is the training without a name. "
-            "Without it, an experiment that did so takes over: it keeps those games, and plays the next ones.",
+            "Play no games, and train on those of this run; `-` is the run without a name. "
+            "Without it, a run that did so takes over: it keeps those games, and plays the next ones.",
         ),
         "model": Field(
             Nullable(NAMED_MODEL),
             "The model to start from, or null for none. "
-            "When left out, the best model; but a built-in game's loop with an end and no name starts without one.",
+            "Default: the best model, but a built-in game's loop with an end and no name starts without one.",
             refers=True,
             always_valid=Nullable(CONTENT),
         ),
         **LOOP_FIELDS,
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the loop's id when left out."),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games. Default: derived from the loop's id."),
     }
 )
 """The body of ``/loop/start``."""
@@ -80,15 +88,15 @@ class Loop:
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
         """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
-        game, judge_games = Game.of(config), config.get("judge_games", 40)
-        games = config.get("num_games", 200)
+        game, judge_games = Game.of(config), config.get("judge_games", GATE_GAMES)
+        games = config.get("num_games", GENERATION_GAMES)
         least = 0 if config.get("endless") else -(-games // PLAY_ITEMS)
         games_per_item = config.get("games_per_item", max(GAMES_PER_ITEM, least))
         simulations = game.description.option(config, "simulations", stage="selfplay")
         gate = Gate.of(config, game, MinScore(config.get("threshold", THRESHOLD), game.players), judge_games)
         loop = cls(
             game,
-            config.get("generations", 3),
+            config.get("generations", GENERATIONS),
             games,
             games_per_item,
             simulations,
@@ -96,7 +104,7 @@ class Loop:
             game.description.option(config, "epochs", stage="train"),
             _window_of(config),
             judge_games,
-            config.get("final_games", 200),
+            config.get("final_games", FINAL_GAMES),
             Judge.of(config, game, gate, games_per_item, simulations),
             config.get("seed", derived_seed(name, "loop")),
         )
@@ -115,7 +123,7 @@ def _window_of(config: Mapping[str, Any]) -> dict[str, int]:
     for name in ("window_games", "window"):
         if name in config:
             return {name: config[name]}
-    return {"window": WINDOW, "window_games": config.get("num_games", 200)}
+    return {"window": WINDOW, "window_games": config.get("num_games", GENERATION_GAMES)}
 
 
 def changed(config: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
