@@ -55,7 +55,6 @@ TESTED_ELSEWHERE = {
     "bin/demo": "tests/cli/demo/test_processes.py",
     "ringraft notify add": "tests/integration/test_notify.py",
     "ringraft notify test": "tests/integration/test_notify.py",
-    "ringraft notify remove slack-4c1f09": "tests/integration/test_notify.py",
     "bin/ringraft game add examples/alphazero": "tests/integration/test_own_game_dev.py",
     "bin/ringraft loop start connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
     "bin/ringraft dev": "tests/cli/demo/test_processes.py",
