@@ -2,5 +2,94 @@
 
 from __future__ import annotations
 
-FIELDS: list[str] = []
-LIMITS: list[str] = []
+import ast
+import dataclasses
+import inspect
+from collections.abc import Iterator
+from itertools import pairwise
+
+from docs.tables.render import fields, limits, size, table
+from ringraft.api.server.bodies import item_object
+from ringraft.api.work import compare
+from ringraft.base import bundle, credentials, packed_directory, rows, run_config
+from ringraft.base.item_fields import REQUIREMENTS
+from ringraft.client import runs
+from ringraft.config import load_settings
+from ringraft.data import catalog, output
+from ringraft.data.comparison import table as comparison
+from ringraft.pools.document import POOL
+from ringraft.run import secrets
+from ringraft.settings.tree import NodeEntry
+from ringraft.state.cluster.decide import credential, enrolment
+from ringraft.state.pools import decide as pools
+from ringraft.state.training.decide.promotion import FORMER_MAX
+from ringraft.worker.bundles.cache import BUNDLES_MAX
+from ringraft.worker.files import artifacts, checkpoint_files
+from ringraft.worker.reporting import tensorboard
+
+
+def _host_rows() -> Iterator[tuple[str, str]]:
+    """The fields of a host's entry, each with the docstring below it. Python keeps those only in the source."""
+    (declaration,) = ast.parse(inspect.getsource(NodeEntry)).body
+    docs = {
+        ast.unparse(one.target): ast.literal_eval(below.value)
+        for one, below in pairwise(ast.iter_child_nodes(declaration))
+        if isinstance(one, ast.AnnAssign) and isinstance(below, ast.Expr)
+    }
+    for field in dataclasses.fields(NodeEntry):
+        if field.repr:
+            has_default = field.default not in (None, dataclasses.MISSING)
+            yield f"`{field.name}`", docs[field.name] + (f" Default: {field.default}." if has_default else "")
+
+
+FIELDS = [
+    fields("An item", item_object(load_settings({}, env={}).limits(), is_open=True).fields),
+    fields("An item's requirements", REQUIREMENTS.fields),
+    fields("A command's config", run_config.CONFIG.fields),
+    fields("pool.yaml", POOL.fields),
+    table("A host", ("Field", "Meaning"), _host_rows()),
+]
+
+_JOBS = {
+    "Items of an array": f"{runs.ARRAY_ITEMS_MAX:,}",
+    "One item's command and values": size(runs.CONFIG_BYTES_MAX),
+    "A file of rows": f"{size(rows.FILE_BYTES_MAX)} and {rows.ROWS_MAX:,} rows",
+    "Entries of an input directory": f"{packed_directory.ENTRIES_MAX:,}",
+    "A secret of `worker.secrets`": size(secrets.BYTES_MAX),
+    "Files of a checkpoint": f"{checkpoint_files.ENTRIES_MAX:,}",
+    "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",
+    "A line of metrics": size(output.POINT_BYTES_MAX),
+    "Points of a series, before it is thinned": f"{output.SERIES_POINTS_MAX:,}",
+    "Series of an attempt": f"{output.SERIES_MAX}, which share {size(output.METRICS_BYTES_MAX)}",
+    "TensorBoard's event files": f"{tensorboard.FILES_MAX}, with {tensorboard.TAGS_MAX:,} tags",
+    "Files that are searched for event files": (
+        f"{tensorboard.SEARCH_ENTRIES_MAX:,}, and {tensorboard.DIRECTORY_ENTRIES_MAX:,} in one directory"
+    ),
+    "Items of a comparison": (
+        f"the newest {compare.ROWS_MAX:,} of a group, {compare.LOOP_ROWS_MAX:,} of a loop, or {compare.IDS_MAX} by id"
+    ),
+    "A comparison's parameters, results or metrics": (
+        f"{comparison.COLUMNS_MAX} columns and {comparison.CELLS_MAX:,} cells"
+    ),
+}
+_FILES = {
+    "A bundle": f"{size(bundle.BUNDLE_BYTES_MAX)} and {bundle.BUNDLE_FILES_MAX:,} files",
+    "Bundles in a worker's cache": f"{BUNDLES_MAX}",
+    "Files in an attempt's output directory": f"{artifacts.FILES_MAX:,}",
+    "Former best models of a run that never expire": f"{FORMER_MAX:,}",
+    "Files that the leader tracks on the nodes' disks": f"{catalog.FILES_MAX:,}",
+}
+_MACHINES = {
+    "Pools": f"{pools.POOLS_MAX}",
+    "Machines of all pools": f"{pools.MACHINES_MAX:,}",
+    "Ended machines that a pool lists": f"{pools.ENDED_MAX}",
+    "Hosts and offers that a pool avoids": f"{pools.AVOIDED_MAX}",
+    "Workers of one join token": f"{enrolment.ENROLLED_PER_TOKEN_MAX:,}",
+    "Workers of all join tokens": f"{enrolment.ENROLLED_MAX:,}, or half of a raised `queue.nodes_max`",
+    "Join tokens": f"{enrolment.JOIN_TOKENS_MAX:,}",
+    "Other tokens": f"{credential.TOKENS_MAX:,}",
+    "A secret or a token": (
+        f"{credentials.CREDENTIAL_CHARS_MAX:,} characters, in a file of {size(credentials.FILE_BYTES_MAX)}"
+    ),
+}
+LIMITS = [limits("Jobs", _JOBS), limits("Files", _FILES), limits("Machines and tokens", _MACHINES)]

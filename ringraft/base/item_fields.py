@@ -78,8 +78,8 @@ REQUIREMENTS = Object(
         "gpu": Field(
             Nullable(Either((NAME, GPU_NEED), "a GPU name or an object")), "A GPU name, or detailed requirements."
         ),
-        "cpus": Field(Nullable(AMOUNT)),
-        "memory_gb": Field(Nullable(AMOUNT)),
+        "cpus": Field(Nullable(AMOUNT), "The CPUs that are reserved for the item."),
+        "memory_gb": Field(Nullable(AMOUNT), "The memory that is reserved for the item."),
         "labels": Field(Nullable(LABELS), "The node must have all these labels with these values."),
     }
 )

@@ -3,6 +3,8 @@
 Another account's list lacks the machine too, and its id may be another machine's there. Each record has the
 fingerprints of its account. A key with none of them is of that account if it sees, or has paid for, any machine that
 the account has rented.
+
+A fingerprint stands for the key's user at Vast.ai, for the key at RunPod, and for the user and the controller in Slurm.
 """
 
 from __future__ import annotations

@@ -39,7 +39,10 @@ def _seconds(least: int, doc: str, default: int) -> Field:
 
 NAME: Final = schema.String(NAME_CHARS_MAX, 1, r"^[a-z0-9][a-z0-9_-]*$", "a pool's name")
 POOL: Final = schema.Object({
-    "name": Field(NAME, required=True, fix="use lower-case letters, digits, - and _, such as name: cheap"),
+    "name": Field(
+        NAME, "The pool's name, in lower case.", required=True,
+        fix="use lower-case letters, digits, - and _, such as name: cheap",
+    ),
     **FIELDS,
     "machines_max": Field(
         schema.Integer(0, MACHINES_MAX), "The most machines at once.", required=True,
@@ -48,12 +51,12 @@ POOL: Final = schema.Object({
     "machines_min": Field(schema.Integer(0, MACHINES_MAX), "Machines that are kept without work. Default: 0."),
     "budget": Field(
         schema.Number(0, DOLLARS_MAX),
-        "Dollars in all. When they are spent, the machines are given back. Default: no limit.",
+        "Dollars over the pool's life. When they are spent, the machines are given back. Default: no limit.",
         fix="write dollars as a plain number, such as budget: 500",
     ),
     "idle_s": _seconds(0, "How long a machine that is not needed is kept.", IDLE_S),
     "start_within_s": _seconds(1, "The pool grows until the waiting items would start in this time.", START_WITHIN_S),
-    "boot_timeout_s": _seconds(1, "A machine that has not joined by then is given back.", BOOT_TIMEOUT_S),
+    "boot_timeout_s": _seconds(1, "How long a machine is kept while its worker is not up.", BOOT_TIMEOUT_S),
     "replace_below": Field(
         schema.Number(0, 0.9),
         f"Replace a machine below this part of the others' games per dollar; 0: never. Default: {REPLACE_BELOW}.",

@@ -81,28 +81,40 @@ SSH_PORT = 22
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """One machine of the host list. ``port`` is its SSH port.
-
-    Its node listens on ``api_port``. Where a provider maps ports, others reach that port as ``public_port``, and the
-    SWIM port as ``public_swim_port``.
-    """
+    """One machine of the host list. The manual's table of these fields is made from their docstrings."""
 
     host: str
+    """The address at which you and the other nodes reach the machine. An SSH alias does not work."""
     port: int = SSH_PORT
+    """The SSH port, in place of that in your SSH configuration."""
     api_port: int = 8770
+    """The port on which the node listens."""
     user: str | None = None
+    """The SSH user, in place of that in your SSH configuration."""
     key_file: str | None = None
+    """The SSH key, in place of that in your SSH configuration."""
     provider: str | None = None
+    """The name of the machine's provider."""
     gpu: str | None = None
+    """The GPU model that the worker offers."""
     gpu_count: int | None = None
+    """How many of those cards it offers, if not all."""
     gpu_vram_gb: float | None = None
+    """The memory of one card, where no driver reports it."""
     cpus: int | None = None
+    """The CPUs that the worker offers, in place of those that it finds."""
     memory_gb: float | None = None
+    """The memory that the worker offers, in place of what it finds."""
     labels: Mapping[str, str] | None = None
+    """The labels that items can require."""
     priority: int = 0
+    """The modes bully and hybrid prefer the voter with the highest priority as leader."""
     public_port: int | None = None
+    """The port at which others reach the node, where a provider maps ports."""
     public_swim_port: int | None = None
+    """The same for SWIM, whose UDP and TCP must share one port."""
     cost_per_hour: Cost | None = None
+    """The machine's price in dollars."""
     is_port_given: bool = field(default=False, compare=False, repr=False)
     """True if the host list sets ``port`` explicitly. Users cannot set this field."""
 

@@ -30,11 +30,9 @@ from ringraft.pools.providers.base import (
     fingerprint,
     quoted,
 )
-from ringraft.pools.providers.spec import Spec, time_limit_s
+from ringraft.pools.providers.spec import WARNING_S, Spec, time_limit_s
 from ringraft.state.gpu_names import is_named
 
-WARNING_S: Final = 120
-"""Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
 STOP_TIMEOUT_S: Final = 300
 """A job ends this long after the signal to stop, or after a longer ``slurm.warning_s``, even if its worker hangs."""
 LOG_DIRECTORY: Final = ".local/state/ringraft/slurm"

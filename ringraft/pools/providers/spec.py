@@ -18,6 +18,12 @@ DISK_GB: Final = 40
 """Room for a PyTorch environment, checkpoints and a window of games."""
 DISK_GB_MIN: Final = 8
 """Vast.ai's smallest disk."""
+RELIABILITY_MIN: Final = 0.95
+TRAFFIC_PRICE_MAX_PER_GB: Final = 0.02
+DOWNLOAD_MBIT_PER_S_MIN: Final = 100
+"""On a slower link, an image of several GB takes much of ``boot_timeout_s``."""
+WARNING_S: Final = 120
+"""Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
 OPTIONS_MAX: Final = 64
 TEXT_CHARS_MAX: Final = 1024
 
@@ -34,38 +40,44 @@ _SLURM_TIME = r"^(\d{1,6}(:\d\d?){0,2}|\d{1,3}-\d\d?(:\d\d?){0,2})$"
 
 SSH: Final = Field(
     schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
-    "The login node. Without it, sbatch runs on the leader.",
+    "The login node, as `[USER@]HOST[:PORT]`. Without it, sbatch runs on the leader.",
 )
 _SLURM: Final = {
-    "partition": Field(schema.String(128, 1, r"^[\w.,+-]+$", "a partition's name"), "Default: the cluster's."),
+    "partition": Field(schema.String(128, 1, r"^[\w.,+-]+$", "a partition's name"), "As for sbatch."),
     "time": Field(
         schema.String(16, 1, _SLURM_TIME, "a time limit"),
         "The time limit of one allocation. Default: the partition's.",
         fix='write it in quotes, such as "4:00:00" or "2-00:00:00"',
     ),
-    "warning_s": Field(schema.Integer(1, 65535), "How long before the time limit the worker is told to stop."),
+    "warning_s": Field(
+        schema.Integer(1, 65535),
+        f"How long before the time limit the worker is stopped. Default: {WARNING_S}, at most a quarter of `time`.",
+    ),
     "options": Field(
         schema.Array(schema.String(TEXT_CHARS_MAX, 3, _OPTION, "an option"), OPTIONS_MAX),
-        "More options of sbatch.",
+        "More options of sbatch, in their long form.",
         fix="write each in its long form, such as --account=lab",
     ),
     "setup": Field(
         schema.Array(schema.String(TEXT_CHARS_MAX, 1, _LINE, "one line for the shell"), OPTIONS_MAX),
-        "Shell commands that run before the worker, such as module load.",
+        "Shell commands that run before the worker, such as module load. The job ends if one fails.",
     ),
     "ssh": SSH,
 }  # fmt: skip
 
 FIELDS: Final[Mapping[str, Field]] = {
     "provider": Field(schema.Choice(PROVIDERS), "Where the machines come from.", required=True),
-    "gpu": Field(schema.NAME, "The GPU model, such as RTX 4090. Optional for slurm."),
+    "gpu": Field(schema.NAME, "The GPU model, such as RTX 4090. Required for vast and runpod."),
     "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 for slurm without gpu."),
     "price_max_per_hour": Field(
         schema.Number(0, 10_000, above=True),
-        "Dollars for one machine with its disk.",
+        "The highest price of one machine with its disk, in dollars. Required for vast and runpod.",
         fix="write dollars as a plain number, such as price_max_per_hour: 0.45",
     ),
-    "image": Field(schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"), "The container image."),
+    "image": Field(
+        schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"),
+        "A public image with Python 3.11 or newer. Its entrypoint is replaced. Required for vast and runpod.",
+    ),
     "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
     "cuda": Field(
         schema.String(8, 3, r"^\d\d?\.\d\d?$", "a CUDA version"),
@@ -75,13 +87,21 @@ FIELDS: Final[Mapping[str, Field]] = {
     "vast": Field(
         schema.Object({
             "verified": Field(schema.Boolean(), "Only hosts that Vast.ai has verified. Default: true."),
-            "interruptible": Field(schema.Boolean(), "Bid for machines, which is cheaper. Default: false."),
-            "reliability_min": Field(schema.Number(0, 1), "Default: 0.95."),
-            "download_mbit_per_s_min": Field(schema.Number(0, 100_000), "The host's slowest link. Default: 100."),
-            "traffic_price_max_per_gb": Field(schema.Number(0, 100), "Dollars, up or down. Default: 0.02."),
+            "interruptible": Field(schema.Boolean(), "Bid 20% above the lowest winning bid. Default: false."),
+            "reliability_min": Field(schema.Number(0, 1), f"The lowest for a host. Default: {RELIABILITY_MIN}."),
+            "download_mbit_per_s_min": Field(
+                schema.Number(0, 100_000), f"The host's slowest link. Default: {DOWNLOAD_MBIT_PER_S_MIN}."
+            ),
+            "traffic_price_max_per_gb": Field(
+                schema.Number(0, 100), f"Dollars, up or down. Default: {TRAFFIC_PRICE_MAX_PER_GB}."
+            ),
         })
     ),
-    "runpod": Field(schema.Object({"cloud": Field(schema.Choice(("secure", "community", "any")), "Default: secure.")})),
+    "runpod": Field(
+        schema.Object({
+            "cloud": Field(schema.Choice(("secure", "community", "any")), "Whose hosts are rented. Default: secure."),
+        })
+    ),
     "slurm": Field(schema.Object(_SLURM)),
 }  # fmt: skip
 """The fields of pool.yaml that providers read. ``spec_faults`` has the rules between them."""

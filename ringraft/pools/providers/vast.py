@@ -32,7 +32,7 @@ from ringraft.pools.providers.base import (
     fingerprint,
     quoted,
 )
-from ringraft.pools.providers.spec import Spec
+from ringraft.pools.providers.spec import DOWNLOAD_MBIT_PER_S_MIN, RELIABILITY_MIN, TRAFFIC_PRICE_MAX_PER_GB, Spec
 from ringraft.state.gpu_names import REPORTED_SHARE_MIN, is_named, parse_gpu_name
 
 COMMAND_CHARS_MAX: Final = 4048
@@ -45,10 +45,6 @@ PAGE_INTERVAL_S = 1.0
 """The rate limit of the list."""
 PAGE_TRIES: Final = 3
 """Another pool, or a person, may have asked for the list within the interval."""
-RELIABILITY_MIN: Final = 0.95
-TRAFFIC_PRICE_MAX_PER_GB: Final = 0.02
-DOWNLOAD_MBIT_PER_S_MIN: Final = 100
-"""On a slower link, an image of several GB takes much of ``boot_timeout_s``."""
 DURATION_MIN_S: Final = 86400
 """A host ends a rental on the date that its offer names."""
 BID_FACTOR: Final = 1.2
