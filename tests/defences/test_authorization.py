@@ -1,4 +1,4 @@
-"""Authorisation at real nodes. Covers the threats T2, T3, T14, T16, T22, T23 and T26 of SECURITY.md."""
+"""Authorisation at real nodes. Covers the threats T2, T3, T14, T16, T22, T23 and T26 of ./README.md."""
 
 from __future__ import annotations
 

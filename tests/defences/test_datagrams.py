@@ -1,4 +1,4 @@
-"""Forged gossip and UDP datagrams sent to real nodes. Covers the threats T9, T10 and T11 of SECURITY.md."""
+"""Forged gossip and UDP datagrams sent to real nodes. Covers the threats T9, T10 and T11 of ./README.md."""
 
 from __future__ import annotations
 

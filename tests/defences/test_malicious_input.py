@@ -1,6 +1,6 @@
 """Malicious input from outsiders and workers to real nodes.
 
-Covers the threats T6, T7, T8, T12, T17 to T21, T25 and T28 of SECURITY.md.
+Covers the threats T6, T7, T8, T12, T17 to T21, T25 and T28 of ./README.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Unsafe starts are refused, and a failing check denies access. Covers T1, T27, T28 and T30 of SECURITY.md."""
+"""Unsafe starts are refused, and a failing check denies access. Covers T1, T27, T28 and T30 of ./README.md."""
 
 from __future__ import annotations
 
