@@ -120,7 +120,7 @@ class Groups:
         cpus, above = config.item_cpus, cpu_quota(own["cpu"])
         # cgroup v1 rejects a quota that is larger than an ancestor's.
         quota_us = None if cpus is None else int(min(cpus, above[0] if above else cpus) * PERIOD_US)
-        # The CPU weights correspond to ``launch.NICE``, which has no effect across groups.
+        # The CPU weights correspond to ``fork_server.NICE``, which has no effect across groups.
         self._limits = {"pids.max": str(config.item_processes_max)} | (
             {
                 "memory.max": str(memory_bytes),
