@@ -420,6 +420,7 @@ class Node:
             all_gpus=settings.worker.all_gpus,
             holders=self._gpu_holders,
             with_programs=lambda: () if self.worker is None else self.worker.gpus_with_programs(),
+            pace_s=lambda: 0.0 if settings.node.is_voter else self.membership.pace_s,
         )
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)

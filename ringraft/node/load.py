@@ -27,7 +27,7 @@ LAG_S = 0.25
 """Interval between measurements of the event loop's lag."""
 
 LAG_DECAY = 0.9
-"""Decay factor of the peak lag per measurement."""
+"""Decay factor of the peak lag per ``LAG_S``."""
 
 
 class Load:
@@ -41,12 +41,17 @@ class Load:
         all_gpus: bool = False,
         holders: Callable[[], Mapping[str, list[str]]] = dict,
         with_programs: Callable[[], Collection[str]] = set,
+        pace_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """``capabilities`` and ``all_gpus`` are the worker's settings.
 
         Only the GPUs that the worker offers are shown. ``holders`` returns the ids of the items on each GPU, and
-        ``with_programs`` the GPUs whose items' programs are running.
+        ``with_programs`` the GPUs whose items' programs are running. ``pace_s`` returns the interval of this node's
+        reports in a large cluster. Only the GPUs are sampled more often than that, to tell how long they are idle.
         """
+        self._pace_s = pace_s
+        self._figures: dict[str, float] = {}
+        self._figures_due_s = 0.0
         self._data_dir = data_dir
         self._capabilities = capabilities
         self._all_gpus = all_gpus
@@ -72,7 +77,7 @@ class Load:
 
     async def sample(self) -> None:
         """Take a sample in a separate thread, because a GPU driver can block."""
-        figures, gpus = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure)
+        figures, gpus = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure, self._pace_s())
         self._resources = {**figures, "gpus": [asdict(gpu) for gpu in gpus.values()]}
         now_s, holders = time.monotonic(), self._holders()
         self._busy_s = {
@@ -95,21 +100,24 @@ class Load:
             self._unused[name] = (self._unused[name][0] if name in self._unused else now_s), now_s
         return {name: round(last_s - first_s) for name, (first_s, last_s) in self._unused.items()}
 
-    def _measure(self) -> tuple[dict[str, float], dict[str, Gpu]]:
-        figures = {
-            "cpu_percent": self._cpu.percent(),
-            "memory_percent": container.memory().percent,
-            "disk_percent": psutil.disk_usage(str(self._data_dir)).percent,
-        }
-        return figures, detect(self._capabilities, all_gpus=self._all_gpus).gpus
+    def _measure(self, pace_s: float) -> tuple[dict[str, float], dict[str, Gpu]]:
+        if (now_s := time.monotonic()) >= self._figures_due_s:
+            self._figures = {
+                "cpu_percent": self._cpu.percent(),
+                "memory_percent": container.memory().percent,
+                "disk_percent": psutil.disk_usage(str(self._data_dir)).percent,
+            }
+            self._figures_due_s = now_s + pace_s
+        return self._figures, detect(self._capabilities, all_gpus=self._all_gpus).gpus
 
     async def watch_lag(self) -> None:
         """Measure the event loop's lag until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            expected_s = loop.time() + LAG_S
-            await asyncio.sleep(LAG_S)
-            self.lag_s = max(loop.time() - expected_s, self.lag_s * LAG_DECAY)
+            interval_s = SAMPLE_S if self._pace_s() else LAG_S
+            expected_s = loop.time() + interval_s
+            await asyncio.sleep(interval_s)
+            self.lag_s = max(loop.time() - expected_s, self.lag_s * LAG_DECAY ** (interval_s / LAG_S))
 
     def close(self) -> None:
         nvml_process.SHARED.interrupt()

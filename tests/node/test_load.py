@@ -49,3 +49,17 @@ async def test_a_gpu_that_programs_hold_and_do_not_use_is_a_problem_that_names_a
         [(kind, fix)] = (await after(200, 0, "b")).items()
         assert kind == "gpus_unused" and fix.endswith("work logs b")
         assert await after(20, 80, "b") == {}
+
+
+async def test_a_large_cluster_stretches_the_samples_of_all_but_the_gpus(tmp_path, monkeypatch):
+    nvml, now_s = Nvml(monkeypatch), 0
+    nvml.has(T4)
+    monkeypatch.setattr(load_module, "time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(load_module.container, "memory", lambda: SimpleNamespace(percent=now_s))
+    seen = []
+    with closing(Load(tmp_path, {}, pace_s=lambda: 5.0)) as load:
+        for now_s in (0, 2, 4, 6):
+            nvml.cards[0].percent = now_s
+            await load.sample()
+            seen.append((load.resources()["memory_percent"], load.resources()["gpus"][0]["percent"]))
+    assert seen == [(0, 0), (0, 2), (0, 4), (6, 6)]
