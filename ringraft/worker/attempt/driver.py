@@ -130,7 +130,7 @@ class Services:
     """The context of the run directory with this name, with a shared output directory or with its own."""
     checkpoint_s: float
     starts: asyncio.Semaphore
-    """Starts are sent in turn. If all slots sent theirs at once, each would cost the leader a new connection."""
+    """Starts and reclaims are sent in turn. Otherwise each slot would cost the leader a new connection."""
 
 
 class Attempt:
@@ -222,7 +222,8 @@ class Attempt:
             self._lose_lease("wrong_state")
 
     async def _reclaim(self) -> bool:
-        return await reclaim(self._services.cluster, self.work_id, self.token, has_exited=not self.state.has_slot)
+        async with self._services.starts:
+            return await reclaim(self._services.cluster, self.work_id, self.token, has_exited=not self.state.has_slot)
 
     def _lose_lease(self, code: str) -> None:
         self._has_lost_lease = True

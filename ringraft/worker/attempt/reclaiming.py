@@ -7,6 +7,7 @@ import logging
 from typing import Final
 
 from ringraft.client import ApiError, ClientError
+from ringraft.reach.backoff import jittered_s
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
@@ -28,4 +29,4 @@ async def reclaim(cluster: Cluster, work_id: str, token: int, *, has_exited: boo
         else:
             logger.info("an item goes on under a new lease action=reclaimed work_id=%s token=%d", work_id, token)
             return True
-        await asyncio.sleep(RETRY_S)
+        await asyncio.sleep(jittered_s(RETRY_S))
