@@ -3,7 +3,7 @@
     python -m bench.fleet                           50 real workers with 8 slots and items of 30 s, for 200 s
     python -m bench.fleet --duration-s 600 --fault kill-leader
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
-    python -m bench.fleet --workers 2 --light 998 --item-s 300
+    python -m bench.fleet --workers 2 --light 998 --item-s 300 --ramp-s 240
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
@@ -79,9 +79,12 @@ class Run:
             _set_priority(pid, VOTERS_NICE)
         await run_command("game", "add", str(folder), *cluster.flags())
         first_term = await self._term()
-        await self._join()
+        if not options.ramp_s:
+            await self._join()
         loop = (await self._client.post("/loop/start", {"board_type": game.NAME, "endless": True}))["id"]
-        await self._wait("warming up", min(WARM_UP_S_MAX, 1.5 * options.item_s))
+        if options.ramp_s:
+            await self._join()
+        await self._wait("warming up", READ_S if options.ramp_s else min(WARM_UP_S_MAX, 1.5 * options.item_s))
         meter, term = Meter(cluster), await self._term()
         await meter.read()
         began_s, sent_bytes = time.time(), loopback_bytes()
@@ -134,7 +137,8 @@ class Run:
                 f"--journal={self._journal}",
             ]
             words += [f"--count={min(LIGHT_PER_PROCESS, options.light - first)}", f"--slots={options.slots}"]
-            words += [f"--item-s={options.item_s}", *(["--prints"] if options.prints else [])]
+            words += [f"--item-s={options.item_s}", f"--ramp-s={options.ramp_s}"]
+            words += ["--prints"] if options.prints else []
             self._add_process("bench.fleet.light", words, directory)
         starting = asyncio.Semaphore(usable_cpus())  # More imports at once would take the voters' processors.
 
@@ -273,6 +277,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--slots", type=int, default=8, help="of each worker")
     parser.add_argument("--item-s", type=float, default=30, help="the mean time of 20 games, and of a training")
     parser.add_argument("--duration-s", type=float, default=200, help="the measured time, which follows a warm-up")
+    parser.add_argument(
+        "--ramp-s",
+        type=float,
+        default=0,
+        help="light workers join the running loop over this time; one core cannot start a thousand at once",
+    )
     parser.add_argument("--model-kb", type=int, default=20, help="the size of a model")
     parser.add_argument("--prints", action="store_true", help="the programs print a line each second")
     parser.add_argument("--bucket", action="store_true", help="keep the files in SeaweedFS")

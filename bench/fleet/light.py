@@ -145,6 +145,34 @@ class NoThreads(ThreadPoolExecutor):
         return future
 
 
+class NewestFirst:
+    """A semaphore that serves the newest waiter. In a long queue, each request would time out just as its turn came."""
+
+    def __init__(self, count: int) -> None:
+        self._free = count
+        self._waiting: list[asyncio.Future[None]] = []
+
+    async def __aenter__(self) -> None:
+        if self._free:
+            self._free -= 1
+            return
+        turn = asyncio.get_running_loop().create_future()
+        self._waiting.append(turn)
+        try:
+            await turn
+        except asyncio.CancelledError:
+            if not turn.cancelled():
+                await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *error: object) -> None:
+        while self._waiting:
+            if not (turn := self._waiting.pop()).cancelled():
+                turn.set_result(None)
+                return
+        self._free += 1
+
+
 def _app_without_routes(node: Node) -> web.Application:
     app = web.Application()
     app[SERVICE] = Service(node)
@@ -153,7 +181,7 @@ def _app_without_routes(node: Node) -> web.Application:
 
 def _lighten(stack: ExitStack) -> None:
     """Share what each machine would have for itself, and leave out work that causes no request."""
-    threads, connecting = NoThreads(), asyncio.Semaphore(CONNECTING_AT_ONCE)
+    threads, connecting = NoThreads(), NewestFirst(CONNECTING_AT_ONCE)
     connect = aiohttp.TCPConnector._create_connection
 
     async def connect_in_turn(*arguments: Any) -> Any:
@@ -199,6 +227,7 @@ async def _run(options: argparse.Namespace) -> None:
     async def start(number: int) -> Node:
         node_id = f"{options.directory.name}-{number}"
         own = replace(settings.node, node_id=node_id, data_dir=options.directory / node_id)
+        await asyncio.sleep(options.ramp_s * number / options.count)
         async with starting:
             enrolment = Enrolment(replace(settings, node=own))
             node = LightNode(await enrolment.begin(), enrolment)
@@ -218,6 +247,7 @@ def main() -> None:
         ("count", int),
         ("slots", int),
         ("item-s", float),
+        ("ramp-s", float),
         ("join-token", str),
         ("end-with-parent", int),
     ):
