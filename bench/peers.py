@@ -8,6 +8,9 @@ Each system has three replicas on loopback, and all are up at the same time. A r
 slow minute of the machine affects them all. A figure is the median of the rounds, and a ratio is the median of each
 round's own ratio. ``nats-server`` (2.10 or later for ``nats-durable``) and ``etcd`` must be on the PATH, and
 ``pip install 'ringraft[bench]'`` installs the NATS client.
+
+With one item in flight, each of its three writes is a log entry, and the entries cost most. With more, commands share
+entries, and what remains is that every voter applies each one. ``pytest -s tests/test_write_cost.py`` lists the calls.
 """
 
 from __future__ import annotations

@@ -12,6 +12,10 @@ time that xargs takes for as many commands.
 
 ringraft runs three voters that sync every step, with default settings. The peers keep their tasks in the memory of one
 process, and each of the first three rows shows their figure for ``/bin/true``. The systems run one after the other.
+
+CPU time is the limit. A start is a fork of a small Python process, because the cheaper ``posix_spawn`` cannot set the
+signal that kills a program with its worker, switch users or join a control group. The worker's largest costs are the
+checks that let it reuse directories, the link in ``/tmp``, and the pipes. Each voter applies and archives every item.
 """
 
 from __future__ import annotations
