@@ -59,6 +59,7 @@ def _http():
         facts += [f"query {name}" for name in route.query_object(limit_s).fields]
         operation = document["paths"].get(route.path, {}).get(route.method.lower(), {})
         body = _json_schema(operation.get("requestBody", {}))
+        body = schemas.get(body.get("$ref", "").rpartition("/")[2], body)
         facts += _fields(body, "body ")
         facts += [REQUIRED + name for name in body.get("required", ())]
         for status in (str(answer.status) for answer in route.answers):
