@@ -8,6 +8,9 @@
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
 machine. Workers run at a lower priority than the voters, and a real one needs about 100 MB of memory.
+
+A size works if the slots are busy, and there is no election and no problem. A cluster of under 20 nodes does not space
+its workers' reports out, so its items take more requests.
 """
 
 from __future__ import annotations
@@ -309,20 +312,26 @@ def parse_options() -> argparse.Namespace:
 
 
 def show(found: dict[str, Any], options: argparse.Namespace) -> None:
-    print(machine_line())
-    print(
-        f"{options.workers} real and {options.light} light workers, {options.slots} slots, {options.item_s:g} s an item"
-    )
-    for name, value in found.items():
-        if name == "by_route":
-            for route, count in value.items():
-                if count >= 0.01:
-                    print(f"  {count:6.2f}  {route}")
-        elif isinstance(value, dict | list):
-            parts = [f"{count} {stage}" for stage, count in value.items()] if isinstance(value, dict) else value
-            print(f"{name.replace('_', ' '):22}{', '.join(parts) or 'none'}")
-        else:
-            print(f"{name.replace('_', ' '):22}{value}")
+    def programs(counts: dict[str, int]) -> str:
+        return ", ".join(f"{count} {stage}" for stage, count in counts.items()) or "none"
+
+    rows = {
+        "machine": machine_line(),
+        "workers": f"{options.workers} real and {options.light} light, with {options.slots} slots each",
+        "slots' time in programs": f"{found['slots_share']:.1%}",
+        "elections (new terms)": f"{found['new_terms']}, and {found['terms_while_starting']} while starting",
+        "problems": "; ".join(found["problems"]) or "none",
+        "leader": f"{found['leader_cores']:.2f} cores, {found['leader_mib']} MiB",
+        "a follower": f"{found['follower_cores']:.2f} cores",
+        "items": f"{found['items_per_s']} a second, of {options.item_s:g} s each",
+        "ended programs": programs(found["ended_programs"]),
+        "stopped programs": programs(found["stopped_programs"]),
+        "games": f"{found['used_games']} trained on, {found['unused_games']} skipped; the rest await a training",
+        "for each item": f"{found['requests_per_item']} requests, {found['kb_per_item']} kB; --json has the routes",
+        "refused requests": found["refused_requests"],
+    }
+    for name, value in rows.items():
+        print(f"{name:25}{value}")
 
 
 def main() -> None:
