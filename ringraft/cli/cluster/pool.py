@@ -117,6 +117,7 @@ OFFERS = Rows("items", {
               help="About how long the measured self-play should last.")  # fmt: skip
 @click.option("--limit-s", type=click.IntRange(1, 86_400), metavar="S", default=7200, show_default=True,
               help="Give the machine back after this time at the latest.")  # fmt: skip
+@click.option("--any-image", is_flag=True, help="Rent even if the image's name says that it cannot work.")
 @cluster_command
 async def try_(
     target: Target,
@@ -126,6 +127,7 @@ async def try_(
     pairs: tuple[str, ...],
     play_s: int,
     limit_s: int,
+    any_image: bool,
 ) -> int:
     """Rent one machine, test it, and give it back.
 
@@ -144,7 +146,7 @@ async def try_(
         game = Game(directory, num_games, checked_params(directory, pairs), play_s)
     elif pairs:
         raise CommandFailed(ExitCode.USAGE, f"--param {pairs[0]} needs a game; add --game DIR")
-    report = await Trial(target.client, settings, game, limit_s).run()
+    report = await Trial(target.client, settings, game, limit_s, any_image=any_image).run()
     render(asdict(report), _print_trial)
     if report.is_interrupted:
         raise click.Abort
@@ -152,7 +154,6 @@ async def try_(
 
 
 def _print_trial(report: Answer) -> None:
-    _warn(report["warnings"])
     failed = [f"{step['name']}: {step['detail']}" for step in report["steps"] if step["state"] == "failed"]
     skipped = ", ".join(step["name"] for step in report["steps"] if step["state"] == "skipped")
     rates = ((name, report[name.replace(" ", "_")]) for name in ("games per hour", "games per dollar"))

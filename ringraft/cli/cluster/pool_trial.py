@@ -24,6 +24,8 @@ from ringraft.client.lock import Lock
 from ringraft.client.pools import Pools
 from ringraft.games import manifest
 from ringraft.pools.document import dollars, order_of, pool_of
+from ringraft.pools.images import image_warnings
+from ringraft.pools.providers.spec import PAID
 from ringraft.responses.pools import Pool, RentedMachine
 
 POLL_S: Final = 0.5
@@ -69,7 +71,10 @@ class _StepFailed(Exception):
 class Trial:
     """One trial of a pool.yaml. Each step is printed on stderr when it has ended."""
 
-    def __init__(self, client: Client, settings: Mapping[str, Any], game: Game | None, limit_s: int) -> None:
+    def __init__(
+        self, client: Client, settings: Mapping[str, Any], game: Game | None, limit_s: int, *, any_image: bool
+    ) -> None:
+        self._checks_image = settings["provider"] in PAID and not any_image
         self._client, self._pools, self._queue = client, Pools(client), Queue(client)
         self._settings, self._game, self._limit_s = settings, game, limit_s
         self._pool = pool_of(order_of(settings))
@@ -146,7 +151,10 @@ class Trial:
                     raise
                 self._note("failed", error.detail)
                 return False
-        self._report.warnings += found["warnings"]
+        if self._checks_image and (fault := next(image_warnings(self._pool.spec), None)):
+            self._note("failed", f"{fault}, or pass --any-image")
+            return False
+        self._warn(*found["warnings"])
         if (why := found["no_offer"]) is not None:
             self._note("failed", f"{why['detail']}; {why['fix']}")
             return False
@@ -220,8 +228,8 @@ class Trial:
             showing.cancel()
         for step in result["steps"]:
             self._record(step["name"], step["state"], step["detail"], step["seconds"])
-        report.warnings += result["warnings"]
-        report.games_per_hour = result["games_per_hour"]
+        self._warn(*result["warnings"])
+        report.games_per_hour = result["games_per_hour"] if report.ok else None
         if report.games_per_hour and report.price_per_hour:
             report.games_per_dollar = round(report.games_per_hour / report.price_per_hour, 1)
 
@@ -315,7 +323,7 @@ class Trial:
             )
         if machine is not None and machine["state"] in ("draining", "deleting", "ended"):
             if any(one["host"] == machine["host"] for one in view["avoided"]):
-                self._report.warnings.append(f"to try another host, add avoid_hosts: [{machine['host']}] to pool.yaml")
+                self._warn(f"to try another host, add avoid_hosts: [{machine['host']}] to the pool's file")
             raise _StepFailed(machine["detail"])
         if machine is None and (why := view["not_growing"]) is not None and why["code"] in DEAD_ENDS:
             raise _StepFailed(why["detail"])
@@ -335,6 +343,11 @@ class Trial:
         with count_bar(step) as progress:
             progress(STEPS.index(step), len(STEPS))
             yield
+
+    def _warn(self, *warnings: str) -> None:
+        self._report.warnings += warnings
+        for warning in warnings:
+            echo_err(f"warning: {warning}")
 
     def _note(self, state: str, detail: str) -> None:
         """End the current step."""

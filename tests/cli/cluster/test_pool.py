@@ -60,8 +60,12 @@ def test_a_trial_whose_machine_does_not_join_says_so_and_gives_it_back(tmp_path)
         path.write_text(POOL.format(0.01))
         assert "allow_code" in cluster.cli("pool", "try", path, "--game", tmp_path, code=2).stderr
         assert "failed at offer" in cluster.cli("pool", "try", path, code=1).stdout
-        path.write_text(POOL.format(0.45) + "boot_timeout_s: 1\navoid_hosts: [136]\n")
-        report = json.loads(cluster.cli("pool", "try", path, "--json", code=1).stdout)
+        without_python = re.sub("image: .*", "image: ubuntu", POOL.format(0.45))
+        path.write_text(without_python + "boot_timeout_s: 1\navoid_hosts: [136]\n")
+        assert "has no Python" in cluster.cli("pool", "try", path, code=1).stderr and not provider.market.history
+        tried = cluster.cli("pool", "try", path, "--any-image", "--json", code=1)
+        assert tried.stderr.index("has no Python") < tried.stderr.index("renting one machine")
+        report = json.loads(tried.stdout)
         *_, failed, last = report["steps"]
         assert "boot_timeout_s" in failed["detail"] and (last["name"], last["state"]) == ("give back", "ok")
         assert not provider.market.rentals and [one.host for one in provider.market.history] == [137]
