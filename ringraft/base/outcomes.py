@@ -20,7 +20,7 @@ def cost_text(cost: Mapping[str, Any]) -> str:
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger."""
-    gain = verdict["gain"]
+    gain = None if verdict.get("fall") else verdict["gain"]
     elo = gain and ", {:+d} Elo ({:+d} to {:+d})".format(*(round(gain[at]) for at in ("value", "low", "high")))
     return f"{verdict['answer']}{elo or ''}. {verdict['detail']}"
 

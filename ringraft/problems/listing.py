@@ -25,6 +25,7 @@ CAUSE_CHARS_MAX: Final = 1500
 RANKS: Final = {severity: rank for rank, severity in enumerate(Severity)}
 
 Source = Callable[[Tables], Iterable[Problem]]
+Recheck = Callable[[Tables, Sequence[Problem]], Iterable[Problem]]
 
 
 class ProblemList:
@@ -41,6 +42,7 @@ class ProblemList:
         self._clock, self._leads, self._tables, self._pace_s = clock, leads, tables, pace_s
         self._sources: dict[str, Source] = {}
         self._polled: list[Sequence[Problem]] = []
+        self._rechecks: list[Recheck] = []
         self._failing: set[str] = set()
         self._first_seen_ms: dict[tuple[str, str], int] = {}
         self._last: Sequence[Problem] = ()
@@ -50,13 +52,16 @@ class ProblemList:
         """Add sources that are called whenever the list is collected. They read memory, in bounded time."""
         self._sources |= sources
 
-    def polled(self, source: Callable[[], Awaitable[Iterable[Problem]]]) -> Callable[[], Awaitable[None]]:
+    def polled(
+        self, source: Callable[[], Awaitable[Iterable[Problem]]], recheck: Recheck = lambda _, found: found
+    ) -> Callable[[], Awaitable[None]]:
         """Add a source that has to wait, and return the body of a background loop that refreshes it on the leader.
 
-        The list has the source's last answer, also while the source raises.
+        The list has the source's last answer, also while the source raises. ``recheck`` drops what is outdated since.
         """
         place = len(self._polled)
         self._polled.append(())
+        self._rechecks.append(recheck)
 
         async def refresh() -> None:
             self._polled[place] = tuple(await source()) if self._leads() else ()
@@ -91,7 +96,8 @@ class ProblemList:
         return self._last if subject is None else [one for one in self._last if one.subject == subject]
 
     def _listed(self, found: list[Problem]) -> list[Problem]:
-        found += (one for answer in self._polled for one in answer)
+        for answer, recheck in zip(self._polled, self._rechecks, strict=True):
+            found += recheck(self._tables(), answer) if answer else ()
         before, now_ms = self._first_seen_ms, self._clock.wall_ms()
         self._first_seen_ms = {(key := (one.kind, one.subject)): before.get(key, now_ms) for one in found}
         return [self._completed(one) for one in sorted(found, key=lambda one: RANKS[one.severity])]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
@@ -63,15 +63,35 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
             "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
         )
     rejected = _last_rejected(tables, loop)
-    scored = (one for one in rejected if one.get("score") is not None)
-    collapsed = list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
+    collapsed = _far_weaker(rejected)
     # No check can decide if a match repeats its games, or while a voter is of release 0.4.
     if len(collapsed) >= COLLAPSED_MIN and not _is_being_handled(training):
         cause = f"every model since generation {collapsed[-1].get('number', 0)} "
         cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
-        best = generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
-        return _collapse(training, loop, cause, best)
+        return _collapse(training, loop, cause, _best_generation(tables, key))
     return _rejections(training, len(rejected)) if training.is_running else None
+
+
+def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
+    """The generation that the problem of a collapse advises, or else the strongest. None if no model is rated."""
+    advised = 0
+    if (fall := protection.fall_of(tables, loop.key)) is not None:
+        advised, _ = _last_good(tables, loop, fall.strongest)
+    elif len(_far_weaker(_last_rejected(tables, loop))) >= COLLAPSED_MIN:
+        advised, _ = _last_good(tables, loop, _best_generation(tables, loop.key))
+    generation = generations.generation(tables, loop.key, advised)
+    if generation is not None and protection.can_go_back_to(tables, generation):
+        return advised
+    return next(iter(protection.strongest_of(tables, loop.key)), None)
+
+
+def _best_generation(tables: Tables, key: str) -> int:
+    return generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
+
+
+def _far_weaker(rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    scored = (one for one in rejected if one.get("score") is not None)
+    return list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
 
 
 def _last_rejected(tables: Tables, loop: LoopRecord) -> list[dict[str, Any]]:
@@ -96,7 +116,9 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
     fall = protection.fall_of(training.tables, training.key)
     told = [] if fall is None else [str(fall.generation)]
     if protection.stop_cause(loop) is StopCause.COLLAPSE:
-        cause += f", and the loop has paused itself because {loop.why}"
+        cause += ", so its loop has paused itself"
+        if loop.why.startswith(safeguards.COLLAPSED_AND):
+            cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
     return training.problem("models_collapsed", ERROR, "has collapsed", cause, _way_back(training, number), None, *told)
 
 
@@ -120,15 +142,21 @@ def _way_back(training: Training, number: int) -> str:
     if loop is None or loop.state == DONE or not recovery.is_possible(tables, loop, number):
         return f"to go back, run ringraft model rollback {training.key}@{number}"
     command = f"ringraft loop recover {run_or_id(tables, loop)}@{number}"
-    return f"to go back with the settings and code of then, run {command}"
+    return f"to go back to a good generation with its settings and code, run {command}"
 
 
 def _look(training: Training) -> str:
     return f"to see its ratings, run ringraft elo progress {training.key}"
 
 
+def _ends_soon(loop: LoopRecord) -> bool:
+    """Such a loop may have ended before its owner reads the advice to pause it."""
+    report = unpacked_map(loop.report)
+    return loop.order is None and (report.get("generations") or 0) - report.get("generation", 0) < RECENT_MIN
+
+
 def _way_out(training: Training) -> str:
-    if training.loop is None:
+    if training.loop is None or _ends_soon(training.loop):
         return _look(training)
     return f"to stop paying for it, run ringraft loop pause {run_or_id(training.tables, training.loop)}"
 
@@ -182,6 +210,14 @@ async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
         elif loop is None:
             found.append(_rejections(training, verdict["newer_models"]))
     return list(filter(None, found))
+
+
+def still_open(tables: Tables, problems: Sequence[Problem]) -> list[Problem]:
+    """Those problems from ``of_ratings`` that no end or pause has answered since."""
+    current = trainings(tables)
+    running = {one.key for one in current if one.is_running}
+    paused = {one.key for one in current if one.loop is not None and one.loop.state == PAUSED}
+    return [one for one in problems if one.subject in running or (one.subject in paused and one.severity is ERROR)]
 
 
 def _losing(training: Training, verdict: Verdict) -> Problem:

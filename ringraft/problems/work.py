@@ -28,6 +28,8 @@ RESTARTED_MAX: Final = 1000
 """The most restarting items that one look reads."""
 RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
+COPY_STARTS_S: Final = 60.0
+"""A hang is told only if no copy starts within this time, or if the copy is overdue too."""
 
 
 def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
@@ -150,12 +152,14 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
             f"{item.spec.new.work_type} {name} has run for {ran_ms(item.grant, log_ms) / 1000:,.0f} s on "
             f"{item.grant.node_id}, and {usual}"
         )
+        cure_s = COPY_STARTS_S
         if item.spec.id in tables.copies:
+            cure_s += copies.TRAINING_MARGIN * (took_ms or 0) / 1000
             cause += f", so a copy runs on {tables.copies[item.spec.id].grant.node_id}"
         if others:
             cause += f" (and {counted(len(others), 'more item')})"
         fix = f"if it hangs, restart that worker, and give the stage a timeout_s; read ringraft work logs {name}"
-        notice = Notice("loop_failed", f"An item of {key} seems to hang")
+        notice = Notice("loop_failed", f"An item of {key} seems to hang", after_s=cure_s)
         yield Problem("items_hung", key, WARNING, cause, fix, page_of("item", name), notice=notice)
 
 

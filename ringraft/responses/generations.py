@@ -32,6 +32,7 @@ class DetailedGenerations(TypedDict):
 class RatedGeneration(NamedModel):
     elo: float | None
     error: float | None
+    is_provisional: bool
 
 
 class GenerationsCompared(Words):

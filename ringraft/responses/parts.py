@@ -82,3 +82,5 @@ class RunChange(TypedDict):
     settings: list[SettingChange]
     version: VersionChange | None
     text: str
+    label: str
+    """`text` without the settings that cannot affect a model, such as `budget`. It may be empty."""

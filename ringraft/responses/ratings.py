@@ -167,6 +167,8 @@ class Verdict(Words):
     recent_gain: Interval | None
     since_generation: int | None
     newer_models: int
+    fall: NotRequired[Literal["suspected", "confirmed"]]
+    """A model is far below its strongest ancestor. `detail` then begins with that, and includes the gain."""
 
 
 class Progress(TypedDict):

@@ -521,11 +521,20 @@ class LoopRecovered(TypedDict):
     generation: int
     restored: str
     """The settings and the code that were changed, in words. Empty if none were."""
+    config: str
+    rollback: RolledBack
+    excludes_changed_games: bool
+    """Whether it also excluded the games that were played with the settings or code which it took back."""
+    why_paused: str | None
+    """Why the loop does not go on yet."""
     warnings: list[str]
 
 
 class LoopChanged(TypedDict):
     status: Literal["paused", "resumed", "cancelled", "set"]
     id: str
+    config: NotRequired[str]
+    is_resumed: NotRequired[bool]
+    """Whether a new budget has ended the loop's pause."""
     count: NotRequired[int]
     warnings: NotRequired[list[str]]

@@ -14,7 +14,7 @@ export const SERIES_COLORS = ["blue", "amber", "green", "violet", "cyan", "red"]
 /** Red is left out, because it marks failures. */
 const CURVE_COLORS = ["blue", "amber", "green", "violet", "cyan", "pink", "olive", "gray"];
 export const CURVES_MAX = 2 * CURVE_COLORS.length;
-const MARK_LABELS_MAX = 4;
+const MARK_ROWS = 4;
 /** A click this near a point picks it. Elsewhere, a double click can still reset the zoom. */
 const PICK_PIXELS = 24;
 
@@ -302,13 +302,19 @@ class DataChart extends HTMLElement {
     ctx.setLineDash([3 * scale, 3 * scale]);
     const font = `${11 * scale}px ${getComputedStyle(this).fontFamily}`;
     Object.assign(ctx, { lineWidth: 1.5 * scale, textBaseline: "top", font });
-    for (const [index, { x, label, color = "red" }] of marks.entries()) {
+    const rows = Array.from({ length: MARK_ROWS }, () => []);
+    for (const { x, label, color = "red" } of marks) {
       const left = plot.valToPos(x, "x", true);
       const side = left > bbox.left + bbox.width / 2 ? -1 : 1;
       ctx.strokeStyle = ctx.fillStyle = this.#color(color);
       ctx.stroke(new Path2D(`M${left} ${bbox.top}v${bbox.height}`));
       ctx.textAlign = side < 0 ? "right" : "left";
-      if (index < MARK_LABELS_MAX) ctx.fillText(label, left + side * 6 * scale, bbox.top + (2 + 14 * index) * scale);
+      const end = left + side * (ctx.measureText(label).width + 12 * scale);
+      const span = { from: Math.min(left, end), to: Math.max(left, end) };
+      const row = rows.findIndex((taken) => taken.every(({ from, to }) => to < span.from || from > span.to));
+      if (row < 0) continue;
+      rows[row].push(span);
+      ctx.fillText(label, left + side * 6 * scale, bbox.top + (2 + 14 * row) * scale);
     }
     ctx.restore();
   }

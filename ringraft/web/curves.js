@@ -11,7 +11,8 @@ import { card, table, timeAgo } from "./widgets.js";
  * @typedef {{ generation: number, games: number, means: Record<string, number> }} Stats
  * @typedef {{ generation: number, losses: Record<string, number>, is_abandoned?: boolean }} Model
  * @typedef {{ old: number, new: number }} Versions
- * @typedef {{ generation: number, at: string, by: string, text: string, version: Versions | null }} Change
+ * @typedef {{ generation: number, at: string, by: string, text: string, label: string,
+ *   version: Versions | null }} Change
  * @typedef {{ config: string, models: Model[], stats?: Stats[], changes?: Change[] }} Progress
  * @typedef {{ x: number, label: string, color: string }} Mark
  * @typedef {{ generation: number, values: Record<string, number> }} Point
@@ -28,15 +29,16 @@ export const generationHref = (config, generation) => href(["generation", config
 export const generationOpener = (config) => (generation) => location.assign(generationHref(config, generation));
 
 /**
- * The marks stand between generations. The newest come first, because only the first few get a label.
+ * The marks stand between generations. The newest come first, because labels are drawn while there is room.
  * @param {Progress} progress
  * @param {{ rollbacks?: { to: number, left: number }[] } | null} branches
  * @returns {Mark[]}
  */
 export function marksOf({ changes = [] }, branches) {
-  const changed = changes.map(({ generation, text }) => ({
+  const labelled = changes.filter(({ label }) => label);
+  const changed = labelled.map(({ generation, label }) => ({
     x: generation - 0.5,
-    label: text.length > LABEL_CHARS_MAX ? `${text.slice(0, LABEL_CHARS_MAX)}…` : text,
+    label: label.length > LABEL_CHARS_MAX ? `${label.slice(0, LABEL_CHARS_MAX)}…` : label,
     color: "violet",
   }));
   const rollbacks = branches?.rollbacks ?? [];

@@ -29,9 +29,10 @@ export function ancestry(model, models) {
 export function strengthVerdict(progress) {
   const { models, games } = progress;
   // A node that forwards the request to a voter of an earlier release gets no verdict.
-  const { state, answer, detail, gain } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
+  const { state, answer, detail, gain, fall } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
   const shown = { color: VERDICT_COLORS[state] ?? "gray", answer, detail };
   const best = bestModel(progress);
+  if (fall) return { ...shown, headline: fall === "confirmed" ? "Collapsed" : "Checking a fall" };
   if (gain) return { ...shown, headline: `${signed(gain.value)} Elo`, margin: gain.high - gain.value };
   if (models.length === 0) {
     return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };

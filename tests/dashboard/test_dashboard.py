@@ -510,6 +510,25 @@ async def test_a_worker_that_is_out_of_service_shows_why_and_can_be_put_back(pag
         assert not node.replica.machine.tables.worker_faults
 
 
+async def test_every_change_that_has_room_gets_its_label_and_a_budget_gets_none(page):
+    script = """(async () => {
+      const [{ chart }, { marksOf }] = await Promise.all([import('/web/chart.js'), import('/web/curves.js')]);
+      window.drawn = new Set();
+      CanvasRenderingContext2D.prototype.fillText = (text) => drawn.add(text);
+      const changes = [2, 3, 4, 5, 6, 7].map((generation) => ({ generation, label: `lr ${generation}` }));
+      const marks = marksOf({ changes: [...changes, { generation: 8, text: 'budget', label: '' }] }, null);
+      const series = [{ label: 'Elo', color: 'blue', values: [0, 1] }];
+      const { render } = await import('/web/dom.js');
+      const box = document.body.appendChild(document.createElement('div'));
+      render(box, chart({ label: 'Elo', xLabel: 'Generation', x: [1, 9], series, marks }));
+      return marks.length;
+    })()"""
+    async with one_node(secret=None) as node:
+        await page.open(node.url + "/")
+        assert await page.evaluate(script) == 6
+        await page.until("[...drawn].filter((text) => String(text).startsWith('lr ')).length === 6")
+
+
 async def test_a_curve_that_blows_up_does_not_flatten_the_others(page, cluster):
     await page.open(cluster.nodes["n1"].url + "/livez")
     script = "import('/web/metrics.js').then(module => module.fitOf({}.map(values => ({{values}})), {}))"

@@ -87,6 +87,8 @@ def test_a_hung_training_is_a_problem_and_a_full_machine_makes_room_for_its_copy
     assert not leader.start("b", "selfplay", "training")
     leader.finish(playing[1])
     [copy] = leader.start("b", "selfplay", "training")
+    [copied] = hung_items(leader.tables, leader.log_ms)
+    assert (problem.notice.after_s, copied.notice.after_s) == (60, 180), "a copy gets time to start, and to finish"
     assert copy[0] == hung[0] and leader.finish(copy, 1) == "done"
 
     leader.advance(0)

@@ -25,7 +25,7 @@ from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
-from ringraft.problems.strength import of_ratings, of_strength
+from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
@@ -140,7 +140,7 @@ def verdict_check(service: Service) -> Callable[[], Awaitable[None]]:
     node, results = service.node, service.node.results
     assert results is not None
     verdicts = Verdicts(node.archive, results)
-    refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, verdicts))
+    refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, verdicts), still_open)
 
     async def check() -> None:
         # The ratings go on being computed, and the last answer stands until the next check.

@@ -1,4 +1,4 @@
-"""A loop that continues a run: ``keep_settings``, and the warning about settings that differ from the last loop's."""
+"""A loop that continues a run: ``keep_settings``, and the warning about settings that differ from the old ones."""
 
 from __future__ import annotations
 
@@ -9,30 +9,38 @@ from typing import Any
 
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
-from ringraft.games.loop_fields import with_defaults
+from ringraft.games.loop_fields import SAFEGUARDS, with_defaults
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
 from ringraft.state.training.decide.change import differences
+from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import settings_of
 
 KEEP = "keep_settings"
-FIELDS = {KEEP: Field(Boolean(), "Take the settings that are left out from the loop that trained this run last.")}
+FIELDS = {KEEP: Field(Boolean(), "Take omitted settings from those that trained the generation it goes on from.")}
 UNCOMPARED = ("generations", "final_games", "games_from")
 """The first two say when a loop ends, and the last has a warning of its own."""
 
 
 def last_trainer(tables: Tables, key: str) -> LoopRecord | None:
-    """The run's last loop before its newest model. One that was started by mistake and cancelled does not count."""
-    newest = generations.generation(tables, key, generations.newest(tables, key))
-    own = (one for one in tables.loops.values() if one.key == key and newest and one.created_wall_ms < newest.wall_ms)
-    return max(own, key=lambda one: one.created_wall_ms, default=None)
+    """The loop that trained the generation which the run goes on from, with the settings of then.
+
+    If no loop trained that generation, it is the last one before it.
+    """
+    head = generations.generation(tables, key, generations.head(tables, key))
+    if head is None:
+        return None
+    own = [one for one in tables.loops.values() if one.key == key and one.created_wall_ms < head.wall_ms]
+    trainers = [one for one in own if head.work_id.startswith(f"{one.loop_id}.")]
+    loop = max(trainers or own, key=lambda one: one.created_wall_ms, default=None)
+    return None if loop is None else as_it_trained(tables, loop, head)
 
 
 def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
-    """Fill a request with those ``names`` of the last loop's settings that it leaves out. Raises Problem."""
+    """Fill a request with those ``names`` of the old settings that it leaves out. Raises Problem."""
     if (earlier := last_trainer(tables, key)) is None:
         raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {key} is on record; leave it out")
     kept = {name: value for name, value in settings_of(earlier).items() if name in names}
@@ -43,12 +51,13 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Containe
     return filled
 
 
-def warnings(tables: Tables, loop: LoopRecord) -> list[str]:
+def warnings(tables: Tables, loop: LoopRecord, body: Mapping[str, Any]) -> list[str]:
     """For a loop that was just started, and goes on from its run's model or state."""
     earlier = last_trainer(tables, loop.key)
     if earlier is None or not earlier.has_ended:
         return []
-    found = [one for one in differences(tables, earlier, given_settings(loop)) if one.name not in UNCOMPARED]
+    uncompared = {*UNCOMPARED, *(name for name in SAFEGUARDS if name in body)}
+    found = [one for one in differences(tables, earlier, given_settings(loop)) if one.name not in uncompared]
     if not found:
         return []
     fix = f"cancel it, and start it with {KEEP}=true in their place"

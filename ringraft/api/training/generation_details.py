@@ -102,6 +102,7 @@ def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
         "model": model,
         "elo": rating.elo if rating else None,
         "error": rating.error if rating else None,
+        "is_provisional": rating is not None and rating.is_provisional,
     }
 
 

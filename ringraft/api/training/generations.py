@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import cast
+from typing import Any, cast
 
 from ringraft.api.server import variants
 from ringraft.api.server.leader import at_leader, commit
@@ -71,25 +71,45 @@ async def rollback(call: Call) -> RolledBack:
             check_files(call, replace(best, state=()))
     before, protected_from = rules_of(tables, key), rollback_games.first_protected(tables, key)
     if is_dry:
-        decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
-        if isinstance(decision, Rejected):
-            raise Problem(decision.code, decision.detail, members=decision.members)
-        assert isinstance(decision.outcome, Done)
-        answer, changed = decision.outcome.value, decision.records.get(("exclusions", key), tables.exclusions.get(key))
-        rules = changed.rules if changed else ()
+        answer, rules = try_rollback(tables, op)
     else:
         answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
         rules = rules_of(call.node.replica.machine.tables, key)
+    done = await with_games(call, op, answer, before, rules, protected_from)
+    if target is not None and not op.keeps_games:
+        done["warnings"] += await _code_warnings(call.node.replica.machine.tables, target, rules)
+    return {**done, "dry_run": is_dry, "warnings": warnings + done["warnings"]}
+
+
+def try_rollback(tables: Tables, op: RollBack) -> tuple[Mapping[str, Any], Sequence[Exclusion]]:
+    """Return the answer that a rollback would get now, and the run's exclusions after it. Raises Problem."""
+    decision = roll_back(tables, op, EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch))
+    if isinstance(decision, Rejected):
+        raise Problem(decision.code, decision.detail, members=decision.members)
+    assert isinstance(decision.outcome, Done)
+    changed = decision.records.get(("exclusions", op.key), tables.exclusions.get(op.key))
+    return decision.outcome.value, changed.rules if changed else ()
+
+
+async def with_games(
+    call: Call,
+    op: RollBack,
+    answer: Mapping[str, Any],
+    before: Sequence[Exclusion],
+    after: Sequence[Exclusion],
+    protected_from: int,
+) -> RolledBack:
+    """Add the counts of games, and the warnings about them, to the state machine's answer."""
     tables, unplaced = call.node.replica.machine.tables, rollback_games.Stretch()
-    games, earlier = await rollback_games.counts(call, key, before, rules)
+    games, earlier = await rollback_games.counts(call, op.key, before, after)
+    target = generations.generation(tables, op.key, op.to)
     if target is not None and not op.keeps_games:
         abandoned = tuple((one["first"], one["last"]) for one in answer["abandoned"])
-        unplaced = await rollback_games.unplaced(tables, target, abandoned, rules)
-        warnings += rollback_games.unplaced_warnings(key, unplaced)
-        warnings += await _code_warnings(tables, target, rules)
-    warnings += await rollback_games.gone_warnings(call, key, rules, protected_from)
+        unplaced = await rollback_games.unplaced(tables, target, abandoned, after)
+    warnings = rollback_games.unplaced_warnings(op.key, unplaced)
+    warnings += await rollback_games.gone_warnings(call, op.key, after, protected_from)
     counts = {"excluded_games": games, "already_excluded_games": earlier, "unplaced_items": unplaced.totals.items}
-    return cast(RolledBack, {**answer, **counts, "dry_run": is_dry, "warnings": warnings})
+    return cast(RolledBack, {**answer, **counts, "dry_run": False, "warnings": warnings})
 
 
 async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:

@@ -16,7 +16,7 @@ from ringraft.api.server import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import branches, continuation, plans, rollback_games, safeguards
+from ringraft.api.training import branches, continuation, generations, plans, rollback_games, safeguards
 from ringraft.api.training.loop_names import LOOP, UNFINISHED, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
@@ -29,12 +29,14 @@ from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, 
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
+from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.loops import CONTROLLER_SINCE
+from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.orders import order_of
@@ -62,7 +64,9 @@ CHANGE = Object(
     refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(CHANGEABLE))
-RECOVER = Object({**NAMED, "to": Field(Integer(1), "The generation to go on from. Default: the strongest.")})
+RECOVER = Object(
+    {**NAMED, "to": Field(Integer(1), "Default: the generation that a collapse's problem names, else the strongest.")}
+)
 
 
 class Loops(plans.Plans):
@@ -81,7 +85,7 @@ class Loops(plans.Plans):
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
             if (takes_best or config.get("model")) and not call.body.get(continuation.KEEP):
-                started["warnings"] += continuation.warnings(tables, record)
+                started["warnings"] += continuation.warnings(tables, record, call.body)
         return started
 
     async def _request(self, call: Call) -> Body:
@@ -153,7 +157,9 @@ class Loops(plans.Plans):
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
-        return cast(LoopChanged, await commit(call, command, verb))
+        changed: LoopChanged = await commit(call, command, verb)
+        record = call.node.replica.machine.tables.loops.get(name)
+        return changed if record is None else {**changed, "config": record.key}
 
     async def recover(self, call: Call) -> LoopRecovered:
         """Take a loop back to a generation, with the settings and the code that trained it."""
@@ -161,12 +167,22 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         name = id_of(tables, call.body["id"], is_exact=True)
         op, warnings = safeguards.recovery_of(call, name)
-        key = tables.loops[name].key
-        protected_from = rollback_games.first_protected(tables, key)
+        record = tables.loops[name]
+        before, protected_from = rules_of(tables, record.key), rollback_games.first_protected(tables, record.key)
+        answer, _ = generations.try_rollback(tables, op.rollback)
+        why_paused = why_over_budget(tables, record, settings_of(record).get("budget"))
         verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(RECOVER))
         recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
-        warnings += await rollback_games.warnings_after(call, key, recovered["generation"], protected_from)
-        return {**recovered, "warnings": warnings}
+        after = rules_of(call.node.replica.machine.tables, record.key)
+        rollback = await generations.with_games(call, op.rollback, answer, before, after, protected_from)
+        return {
+            **recovered,
+            "config": record.key,
+            "rollback": rollback,
+            "excludes_changed_games": op.exclusion is not None,
+            "why_paused": why_paused,
+            "warnings": warnings + rollback["warnings"],
+        }
 
     async def change(self, call: Call) -> LoopChanged:
         """Change a loop's settings. They are checked together with the others, against the game's newest version."""
@@ -190,7 +206,8 @@ class Loops(plans.Plans):
         lifts_budget = "budget" in call.body and why_over_budget(tables, record, config.get("budget")) is None
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
         changed: LoopChanged = await commit(call, call.command(verb, op), verb)
-        return {**changed, "warnings": self._warnings(call, config)}
+        is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
+        return {**changed, "config": record.key, "is_resumed": is_resumed, "warnings": self._warnings(call, config)}
 
     def _changes(self, tables: Tables, record: LoopRecord, body: Body) -> Body:
         """The fields of the loop's config that a request changes. None removes a field. Raises Problem."""

@@ -19,7 +19,7 @@ from ringraft.state.records import Exclusion, GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations, volumes
 from ringraft.state.training.decide.rollback import WHY
-from ringraft.state.training.exclusions import Filter, rules_of
+from ringraft.state.training.exclusions import Filter
 from ringraft.state.training.generations import Ranges, is_within
 from ringraft.state.training.pages import Totals, items_of, players_of
 
@@ -145,11 +145,3 @@ async def gone_warnings(call: Call, key: str, rules: Sequence[Exclusion], protec
     if closed is not None and closed.is_expired:
         warnings.append(f"older games have expired, so the next window has only {held.games:,} games")
     return warnings
-
-
-async def warnings_after(call: Call, key: str, number: int, protected_from: int) -> list[str]:
-    """Both kinds of warning, for a rollback to this generation that is already applied."""
-    tables = call.node.replica.machine.tables
-    rules, abandoned = rules_of(tables, key), generations.ancestry_of(tables, key).abandoned
-    stretch = await unplaced(tables, tables.generations[key, number], abandoned, rules)
-    return unplaced_warnings(key, stretch) + await gone_warnings(call, key, rules, protected_from)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from ringraft.api.server.route import Call
@@ -10,9 +11,10 @@ from ringraft.api.training.generations import check_files
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.games.loop_fields import SAFEGUARDS
+from ringraft.problems.strength import generation_to_recover
 from ringraft.state.commands import RecoverLoop
 from ringraft.state.model import Rejected
-from ringraft.state.records import PAUSED
+from ringraft.state.records import PAUSED, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training import protection
 from ringraft.state.training.games import loops_of
@@ -64,12 +66,14 @@ def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
     loop = tables.loops.get(loop_id)
     if loop is None:
         raise Problem("not_found", f"there is no loop {loop_id} that can be changed")
-    number = call.body.get("to") or next(iter(protection.strongest_of(tables, loop.key)), None)
+    number = call.body.get("to") or generation_to_recover(tables, loop)
     if number is None:
         raise Problem("conflict", f"no model of {loop.key} is rated yet: name a generation as {loop.key}@N")
     op = recovery.plan(tables, loop, number, call.principal.name)
     if isinstance(op, Rejected):
         raise Problem(op.code, op.detail, members=op.members)
+    if protection.stop_cause(loop) is StopCause.BUDGET:
+        op = replace(op, resume=None)
     found = check_files(call, tables.generations[loop.key, number])
     if op.code is not None:
         others = (other for other in loops_of(tables, op.code.name) if other != loop_id)

@@ -80,6 +80,11 @@ def wants_everything() -> bool:
     return output_format() in (OutputFormat.WIDE, OutputFormat.CSV)
 
 
+def wants_csv() -> bool:
+    """Whether each number needs a column of its own."""
+    return output_format() is OutputFormat.CSV
+
+
 def wants_document() -> bool:
     """Whether the output is JSON or YAML. Only a command that then asks the cluster for something else needs this."""
     return output_options().is_document

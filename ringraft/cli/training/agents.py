@@ -6,7 +6,8 @@ import string
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.cli.support.output import as_text, wants_everything
+from ringraft.cli.support.output import as_text, wants_csv, wants_everything
+from ringraft.cli.support.request import Cell
 
 HASH_CHARS = 12
 """Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
@@ -24,6 +25,25 @@ def rating_text(row: Mapping[str, Any] | None) -> str | None:
     if row is None or row.get("elo") is None:
         return None
     return f"{row['elo']:.0f} ± {row['error']:.0f}" + (" (provisional)" if row.get("is_provisional") else "")
+
+
+def rating_columns(heading: str, name: str) -> dict[str, Cell]:
+    """The column of the rating in a row's field ``name``. CSV has one for each of its parts."""
+    if not wants_csv():
+        return {heading: lambda row: rating_text(row[name])}
+    return {heading: _part(name, "elo"), "ERROR#": _part(name, "error"), "PROVISIONAL": _part(name, "is_provisional")}
+
+
+def interval_columns(heading: str, name: str, form: str = "{value:.0f} ({low:.0f} to {high:.0f})") -> dict[str, Cell]:
+    """The column of the interval in a row's field ``name``. CSV has two more for its bounds."""
+    if not wants_csv():
+        return {heading: lambda row: row[name] and form.format_map(row[name])}
+    stem = heading.removesuffix("#")
+    return {heading: _part(name, "value"), f"{stem} LOW#": _part(name, "low"), f"{stem} HIGH#": _part(name, "high")}
+
+
+def _part(name: str, part: str) -> Cell:
+    return lambda row: (row[name] or {}).get(part)
 
 
 def pairs_text(values: Mapping[str, Any]) -> str:

@@ -103,7 +103,7 @@ async def progress(target: Target, run: RunName | None) -> None:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
-    bounds: Answer = verdict["gain"]
+    bounds: Answer = None if verdict.get("fall") else verdict["gain"]
     gain = bounds and "{:+d} Elo ({:+d} to {:+d})".format(*(round(bounds[name]) for name in BOUNDS))
     fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
     render({"config": found["config"], "best": found["best"], **verdict}, lambda _: print_fields(fields, whole=True))

@@ -13,13 +13,13 @@ from ringraft.base.run_name import FORM, RUN_FORM, UNNAMED, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import as_text, echo, output_options, printed, render
+from ringraft.cli.support.output import as_text, echo, output_options, printed, render, wants_csv
 from ringraft.cli.support.reasons import warn
+from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import parse_run
-from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS, rating_text, short_agent
+from ringraft.cli.training.agents import BOUNDS, interval_columns, rating_columns, short_agent
 from ringraft.cli.training.loops import HOW_TO_PRICE
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Datasets
@@ -111,39 +111,48 @@ def _print_difference(found: Body) -> None:
     if output_options().has_headings:
         echo(f"{found['answer']}. {found['detail']}")
     first, second = [
-        (f"{row['config']}@{row['generation']}", short_agent(row["model"]), rating_text(row))
+        {"name": f"{row['config']}@{row['generation']}", "model": short_agent(row["model"]), "rating": row}
+        | dict.fromkeys(BOUNDS)
         for row in found["generations"]
     ]
-    lead = [(found["difference"] or {}).get(bound) for bound in BOUNDS]
-    columns = ("GENERATION", "MODEL", "!ELO#", "+LEAD#", "+LOW#", "+HIGH#")
-    print_table(columns, [(*first, None, None, None), (*second, *lead)])
+    columns: dict[str, Cell] = {"GENERATION": "name", "MODEL": "model", **rating_columns("!ELO#", "rating")}
+    columns |= {"+LEAD#": "value", "+LOW#": "low", "+HIGH#": "high"}
+    Rows("", columns)([first, second | (found["difference"] or {})])
 
 
 def _print_comparison(found: Body) -> None:
     ranked = sorted(
         found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
     )
-    columns = ("NAME", "!ELO#", "!±#", "?GEN#", "?GAMES#", "HOURS#", "COST#", "+BEHIND#", "+LOOP", "!DIFFERS~")
-    empty = f"{found['config']} has no runs; start one with `ringraft loop start`"
-    print_table(columns, [_row(one, found["differences"]) for one in ranked], empty=empty)
+    columns: dict[str, Cell] = {
+        "NAME": "name",
+        "!ELO#": lambda row: None if row["elo"] is None else round(row["elo"]),
+        "!±#": lambda row: None if row["elo"] is None else round(row["error"]),
+        "?GEN#": "generations",
+        "?GAMES#": "games",
+        "HOURS#": lambda row: _hours(row["hours"]),
+        "COST#": lambda row: (
+            row["dollars"] if row["dollars"] is None or wants_csv() else format_dollars(row["dollars"])
+        ),
+        **interval_columns("+BEHIND#", "difference", "{value:+z.0f} ({low:+z.0f} to {high:+z.0f})"),
+        "+LOOP": "loop",
+        "!DIFFERS~": lambda row: _differs(row, found["differences"]),
+    }
+    Rows("", columns, f"{found['config']} has no runs; start one with `ringraft loop start`")(ranked)
     if ranked and output_options().has_headings:
         echo()
         for line in _notes(found):
             echo(line)
 
 
-def _row(one: Body, differences: Body) -> tuple[Any, ...]:
-    rating = (None, None) if one["elo"] is None else (f"{one['elo']:.0f}", f"{one['error']:.0f}")
-    behind = one["difference"] and "{:+d} ({:+d} to {:+d})".format(*(round(one["difference"][at]) for at in BOUNDS))
+def _differs(one: Body, differences: Body) -> str | None:
     differs = [
         f"{name}={as_text(one[part][name])}"
         for part, names in differences.items()
         for name in names
         if name in one[part]
     ]
-    cost = None if one["dollars"] is None else format_dollars(one["dollars"])
-    totals = (one["generations"], one["games"], _hours(one["hours"]), cost)
-    return (one["name"], *rating, *totals, behind, one["loop"], " ".join(differs) or None)
+    return " ".join(differs) or None
 
 
 def _hours(hours: float) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import click
@@ -38,6 +38,11 @@ def ranges_text(ranges: Iterable[Mapping[str, int]]) -> str:
     return ", ".join("-".join(map(str, dict.fromkeys((one["first"], one["last"])))) for one in ranges)
 
 
+def generations_text(ranges: Sequence[Mapping[str, int]]) -> str:
+    is_one = len(ranges) == 1 and ranges[0]["first"] == ranges[0]["last"]
+    return f"{'generation' if is_one else 'generations'} {ranges_text(ranges)}"
+
+
 def cancelled_text(counts: Mapping[str, int]) -> str:
     return ", ".join(plural(count, ITEM_WORDS.get(kind, f"{kind} item")) for kind, count in sorted(counts.items()))
 
@@ -51,7 +56,7 @@ def parent_text(row: Mapping[str, Any], key: str) -> str | None:
 def print_generations(found: Answer) -> None:
     def note(row: Mapping[str, Any]) -> str:
         words = {"best": row["generation"] == found["generation"], "abandoned": row["is_abandoned"]}
-        changes = [change["text"] for change in row.get("changes", ())]
+        changes = [f"changed {change['text']}" for change in row.get("changes", ())]
         return ", ".join([word for word, holds in words.items() if holds] + changes)
 
     columns: dict[str, Cell] = {
@@ -116,10 +121,10 @@ async def rollback(target: Target, run: RunName, best: int | None, keep_games: b
         run.run, run.generation, best=best, keep_games=keep_games, dry_run=dry_run
     )
     warn(done["warnings"])
-    render(done, lambda _: echo(*_told(done)))
+    render(done, lambda _: echo(*rollback_lines(done)))
 
 
-def _told(done: Mapping[str, Any]) -> list[str]:
+def rollback_lines(done: Mapping[str, Any]) -> list[str]:
     key, number, is_dry = done["config"], done["generation"], done["dry_run"]
     best, left, left_best = done["best"], done["previous_generation"], done["previous_best"]
     if done["status"] == "unchanged":
@@ -130,7 +135,7 @@ def _told(done: Mapping[str, Any]) -> list[str]:
     fields = {
         "best model": f"generation {best}, {done['best_model'][:HASH_CHARS]}{was}",
         "trainer's state": state,
-        "abandoned": done["abandoned"] and f"generations {ranges_text(done['abandoned'])}{in_all}",
+        "abandoned": done["abandoned"] and f"{generations_text(done['abandoned'])}{in_all}",
         "excluded games": _excluded_text(done),
         "cancelled": cancelled_text(done["cancelled"]) or "nothing",
         "next model": f"generation {done['next_generation']}",
@@ -148,7 +153,7 @@ def _told(done: Mapping[str, Any]) -> list[str]:
 def _excluded_text(done: Mapping[str, Any]) -> str:
     if not done["excluded"]:
         return "none"
-    games, players = done["excluded_games"], f"generations {ranges_text(done['excluded'])}"
+    games, players = done["excluded_games"], generations_text(done["excluded"])
     if games is None:
         return f"any that {players} played"
     notes = [f"{earlier:,} were excluded already"] if (earlier := done.get("already_excluded_games")) else []

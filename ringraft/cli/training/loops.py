@@ -15,14 +15,21 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import ago, format_duration, plural, render
+from ringraft.cli.support.output import ago, echo, format_duration, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Commands, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import HASH_CHARS, pairs_text, rating_text, short_agent
-from ringraft.cli.training.generations import ranges_text
+from ringraft.cli.training.agents import (
+    HASH_CHARS,
+    interval_columns,
+    pairs_text,
+    rating_columns,
+    rating_text,
+    short_agent,
+)
+from ringraft.cli.training.generations import generations_text, rollback_lines
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 from ringraft.client.plans import ENDED, Loops
@@ -39,6 +46,7 @@ ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "p
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 CHANGES_SHOWN = 5
+STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at", "endless", "files",
     "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models", "run_changes",
@@ -56,6 +64,12 @@ def _newest(report: Report) -> int:
 def _run_of(report: Report) -> str | None:
     """A loop that only the archive knows has no ``config``."""
     return report.get("config") or ":".join(filter(None, (report.get("board_type"), report.get("name")))) or None
+
+
+def _title(answer: Report) -> str:
+    """A loop's id and its run. A voter of release 0.4 confirms a change without the run."""
+    run = _run_of(answer)
+    return f"{answer['id']} ({run})" if run else str(answer["id"])
 
 
 def _number(entry: Report) -> int:
@@ -97,9 +111,17 @@ async def _details(client: Client, report: Report) -> Report:
             return {
                 "verdict": progress.get("verdict"),
                 "rated_models": {row["model"]: row for row in progress.get("models", ())},
-                "run_changes": [change for change in progress.get("changes", ()) if change["loop"] == report["id"]],
+                "run_changes": [change for change in progress.get("changes", ()) if _concerns(change, report)],
             }
     return {}
+
+
+def _concerns(change: Report, report: Report) -> bool:
+    """A change of the code names no loop. It concerns the one that was the first to train with it."""
+    if change["loop"]:
+        return bool(change["loop"] == report["id"])
+    is_later = report.get("ended_at") and change["at"] > report["ended_at"]
+    return not is_later and change["generation"] >= report.get("first_generation", 1)
 
 
 async def _problems(client: Client, report: Report) -> list[Report]:
@@ -127,9 +149,8 @@ def _shown(report: Report) -> Report:
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
         "best": _best_text(report.get("best"), rated),
-        "final": final
-        and record_text(final) + (f", with {plural(final['errors'], 'error')}" if final["errors"] else ""),
-        "abandoned": f"generations {ranges_text(report['abandoned'])}" if report.get("abandoned") else None,
+        "final": final and _final_text(report, final),
+        "abandoned": generations_text(report["abandoned"]) if report.get("abandoned") else None,
         "items": ", ".join(f"{count:,} {state.lower()}" for state, count in report.get("items", {}).items()),
         "games": f"{report['games']:,} of self-play" if "games" in report else None,
         "use": report.get("use") and use_text(report["use"]),
@@ -142,7 +163,7 @@ def _shown(report: Report) -> Report:
         "params": pairs_text(report.get("params") or {}),
         "changed": "\n".join(f"for generation {change['generation']}: {change['text']}" for change in changes),
         "history": [
-            entry | {"outcome": _outcome(entry), "rating": rating_text(rated.get(entry["model"]))}
+            entry | {"outcome": _outcome(entry), "rating": rated.get(entry["model"])}
             for entry in report.get("history", ())
         ],
     }
@@ -153,8 +174,18 @@ def _shown(report: Report) -> Report:
 def _best_text(model: str | None, rated: Report) -> str | None:
     if model is None or model not in rated:
         return model and short_agent(model)
-    rating = rating_text(rated[model])
-    return f"{short_agent(model)}, generation {rated[model]['generation']}" + (f", Elo {rating}" if rating else "")
+    parts = [short_agent(model), f"generation {rated[model]['generation']}"]
+    if rating := rating_text(rated[model]):
+        parts.append(f"Elo {rating}")
+    if rated[model].get("is_abandoned"):
+        parts.append("abandoned by a rollback")
+    return ", ".join(parts)
+
+
+def _final_text(report: Report, final: Report) -> str:
+    opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
+    errors = f", with {plural(final['errors'], 'error')}" if final["errors"] else ""
+    return f"{record_text(final)} against {opponent}{errors}"
 
 
 def _run_time_text(report: Report) -> str:
@@ -172,18 +203,38 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     }
     if has_gate:
         columns["GATE SCORE#"] = lambda row: None if row["score"] is None else f"{row['score']:g}"
-        columns["GATE ELO#"] = plans.interval_cell("elo")
-    columns["+ELO#" if has_gate else "!ELO#"] = "rating"
+        columns |= interval_columns("GATE ELO#", "elo")
+    columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
     return (Rows("history", columns | {"+SHA-256": "model"}),)
 
 
-def _model_name(report: Report, model: str) -> str:
-    """``GAME[:NAME]@N``, or the hash of a model that the run has not numbered."""
-    generation = report.get("rated_models", {}).get(model, {}).get("generation")
-    is_own = any(entry["model"] == model and _number(entry) == generation for entry in report.get("history", ()))
-    return f"{report['config']}@{generation}" if is_own else model
+def _generation_of(report: Report, model: str | None) -> int | None:
+    """None for a model that the run has not trained."""
+    rated = report.get("rated_models", {}).get(model, {})
+    if rated.get("work_id"):
+        return int(rated["generation"])
+    return next((_number(entry) for entry in report.get("history", ()) if entry["model"] == model), None)
+
+
+def _with_generation(what: str, report: Report, model: str | None) -> str:
+    generation = _generation_of(report, model)
+    return f"{what} (generation {generation})" if generation else what
+
+
+def _download_lines(report: Report) -> list[str]:
+    """Offer the best model, or the starting model if that has clearly won the final match."""
+    what, model, lines = "the best model", report["best"], []
+    final = report.get("final")
+    if final and final.get("elo") and final["elo"]["high"] < 0:
+        what, model = "the starting model", final["against"]
+        lines.append("Warning: the loop ended with a weaker model than it started with.")
+        lines.append(f"To find a generation to go back to: ringraft model list {_run_of(report)}")
+    generation = _generation_of(report, model)
+    is_named = generation and report.get("rated_models", {}).get(model, {}).get("generation") == generation
+    name = f"{report['config']}@{generation}" if is_named else model
+    return [*lines, f"To download {_with_generation(what, report, model)}:", f"  ringraft model download {name}"]
 
 
 def _summary(report: Report) -> list[str]:
@@ -195,7 +246,8 @@ def _summary(report: Report) -> list[str]:
         outcomes = ", ".join(f"{times} {outcome}" for outcome, times in counts.items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if final := report.get("final"):
-        lines.append(f"In the final match against the first model, the best {record_text(final)}.")
+        opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
+        lines.append(f"In the final match against {opponent}, the best {record_text(final)}.")
     if report.get("verdict"):
         lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")
     elif history and report.get("config"):
@@ -217,9 +269,7 @@ def _summary(report: Report) -> list[str]:
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:
-        number = next((_number(entry) for entry in history if entry["model"] == best), None)
-        lines.append(f"To download the best model{f' (generation {number})' if number else ''}:")
-        lines.append(f"  ringraft model download {_model_name(report, best)}")
+        lines += _download_lines(report)
     if report.get("failed_item"):
         lines.append(f"See why: ringraft work logs {report['failed_item']}")
         lines.append(f"After the fix: ringraft loop resume {report.get('config') or report['id']}")
@@ -259,7 +309,7 @@ The main settings, with their defaults unless game.yaml has others:
   endless=false     true keeps every slot busy until you cancel the loop
   num_games=200     games of self-play in each generation
   judge_games=40    games of each gate
-  final_games=200   games of the last model against the first
+  final_games=200   games of the best model against the starting model
   gate=true         false promotes every model that can play
   on_collapse=warn  or pause, or rollback, when a model gets far worse
   budget=DOLLARS    pause when the loop has cost this much
@@ -274,14 +324,16 @@ KIND = plans.Kind(
     {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
-    form=RUN_FORM, add_run=_add_run, argument=ID_ARGUMENT, example_id=EXAMPLE_RUN,
+    form=RUN_FORM, add_run=_add_run, argument=ID_ARGUMENT, example_id=EXAMPLE_RUN, title=_title,
 )  # fmt: skip
 loop = plans.group_of(KIND)
 
 commands = Commands(Loops, loop)
-commands.write("pause", Loops.pause, "Let the running items finish, and start no more.", "{id} is paused",
+commands.write("pause", Loops.pause, "Let the running items finish, and start no more.",
+               lambda answer: f"{_title(answer)} is paused",
                example=f"loop pause {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
-commands.write("resume", Loops.resume, "Continue a paused or failed loop, with its newest code.", "{id} is running",
+commands.write("resume", Loops.resume, "Continue a paused or failed loop, with its newest code.",
+               lambda answer: f"{_title(answer)} is running",
                example=f"loop resume {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
 
 
@@ -301,7 +353,8 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
     settings = dict(parse_pairs(config))
     answer = await Loops(target.client).change(plan_id, settings)
     warn(answer["warnings"])
-    render(answer, f"changed {', '.join(settings)} of {answer['id']}")
+    resumed = ", which is running again" if answer.get("is_resumed") else ""
+    render(answer, f"changed {', '.join(settings)} of {_title(answer)}{resumed}")
 
 
 @loop.command(
@@ -309,7 +362,7 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
     help=with_examples(
         "Take a loop back to its strongest model.\n\nThis is a rollback that also restores the settings and the code "
         "which trained that model, and resumes the loop. With on_collapse=rollback, a loop does it by itself. "
-        "With @N, it goes back to that generation instead.",
+        'After a collapse it goes to the generation that "loop status" advises, and with @N to that one.',
         f"loop recover {EXAMPLE_RUN}",
         f"loop recover {EXAMPLE_RUN}@40",
     ),
@@ -319,5 +372,15 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
 async def recover(target: Target, run: RunName) -> None:
     answer = await Loops(target.client).recover(run.run, to=run.generation)
     warn(answer["warnings"])
-    restored = f", and changed {answer['restored']}" if answer["restored"] else ""
-    render(answer, f"{answer['id']} goes on from generation {answer['generation']}{restored}")
+    render(answer, lambda _: echo(*recovery_lines(answer)))
+
+
+def recovery_lines(answer: Report) -> list[str]:
+    lines = [] if answer["rollback"]["status"] == "unchanged" else rollback_lines(answer["rollback"])
+    if answer["restored"]:
+        excluded = ", and excluded the games that this affects" if answer["excludes_changed_games"] else ""
+        lines.append(f"The recovery changed {answer['restored']}{excluded}. A rollback does not undo that.")
+    if why := answer["why_paused"]:
+        fix = f"raise it with ringraft loop set {answer['config']} budget=DOLLARS"
+        return [*lines, f"{_title(answer)} stays paused at generation {answer['generation']}, because {why}; {fix}"]
+    return [*lines, f"{_title(answer)} goes on from generation {answer['generation']}"]

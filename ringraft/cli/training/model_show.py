@@ -27,6 +27,10 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 CHANGES_SHOWN = 5
+NO_RECORDS = (
+    "no game records are kept: it has played no games, its stages wrote no records, or they are beyond the limits; "
+    "see docs/reference/game-records.md"
+)
 
 
 @click.command()
@@ -135,7 +139,7 @@ FILES = Rows(
         "+WORK ID": "work_id",
         "+SHA-256": "sha256",
     },
-    "no game records are kept; docs/reference/game-records.md says how a stage writes some",
+    NO_RECORDS,
 )
 
 
@@ -168,4 +172,5 @@ async def games(target: Target, run: RunName, to: Path | None) -> None:
     with local_files(), transfer_bar(str(run)) as progress:
         saved = await artifacts.download(target.client, artifacts.plan_records(items, to), to, progress)
     paths = [str(file.path) for file in saved]
-    render({"items": items, "paths": paths}, *map(printed, paths), f"{plural(len(paths), 'file')} in {to}")
+    outcome = f"{plural(len(paths), 'file')} in {to}" if paths else NO_RECORDS
+    render({"items": items, "paths": paths}, *map(printed, paths), outcome)

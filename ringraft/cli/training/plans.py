@@ -32,7 +32,7 @@ from ringraft.cli.support.request import Cell, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.agents import short_agent
+from ringraft.cli.training.agents import interval_columns, short_agent
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
@@ -104,6 +104,8 @@ class Kind:
     """The argument ``plan_id`` of the other commands, if it takes more than ids."""
     example_id: str = ""
     needs_game: bool = True
+    title: Callable[[Report], str] | None = None
+    """Names a plan by its status, if the id alone says too little."""
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
@@ -145,11 +147,12 @@ def group_of(kind: Kind) -> click.Group:
     @cluster_command
     async def cancel(target: Target, plan_id: str) -> None:
         done = await kind.subject(target.client).cancel(plan_id)
+        title = kind.title(await kind.subject(target.client).status(done["id"])) if kind.title else done["id"]
         if done["status"] != "cancelled":
             problem = f"is already {done['status']}" if done["status"] in ENDED else "was not cancelled; try again"
-            raise CommandFailed(ExitCode.ERROR, f"{done['id']} {problem}")
+            raise CommandFailed(ExitCode.ERROR, f"{title} {problem}")
         more = f", with {plural(done['count'], 'unfinished item')}" if done["count"] else ""
-        render(done, f"{done['id']} is cancelled{more}")
+        render(done, f"{title} is cancelled{more}")
 
     @group.command(help=with_examples(f"Show the progress and results of a {noun}.", f"{name} status {example_id}"))
     @_id_argument(kind)
@@ -259,16 +262,27 @@ async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
     return report
 
 
-def interval_cell(name: str) -> Cell:
-    return lambda row: row[name] and f"{row[name]['value']:.0f} ({row[name]['low']:.0f} to {row[name]['high']:.0f})"
-
-
 def _fraction(done: str, total: str) -> Cell:
     return lambda row: f"{row.get(done, 0)}/{row[total]}" if total in row else None
 
 
 def agent_cell(name: str) -> Cell:
     return lambda row: short_agent(str(row[name])) if row.get(name) else None
+
+
+def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
+    columns: dict[str, Cell] = {
+        "OPPONENT": agent_cell("opponent"),
+        "!DECISION": "decision",
+        "GAMES#": "games",
+        "WINS#": "wins",
+        "DRAWS#": "draws",
+        "LOSSES#": "losses",
+        **interval_columns("!ELO#", "elo"),
+        "+LLR#": "llr",
+        "+DISTINCT#": lambda row: row.get("distinct"),
+    }
+    return (Rows("opponents", columns),)
 
 
 GAUNTLET = Kind(
@@ -279,9 +293,7 @@ GAUNTLET = Kind(
     "hex8@40 'opponents=[\"random\"]' --wait",
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
     {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
-    (Rows("opponents", {"OPPONENT": agent_cell("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
-                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": interval_cell("elo"), "+LLR#": "llr",
-                        "+DISTINCT#": lambda row: row.get("distinct")}),),
+    _opponents_table,
     form=FORM, add_run=_add_candidate,
 )  # fmt: skip
 gauntlet = group_of(GAUNTLET)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import msgpack
@@ -73,8 +74,18 @@ def changed_since(tables: Tables, loop: LoopRecord, target: GenerationRecord) ->
     return changes.text_of(made, None if versions is None else (versions[1], versions[0]))
 
 
+def as_it_trained(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> LoopRecord:
+    """Return the loop that trained a generation, without the changes of settings that it got afterwards."""
+    later = [change for change in changes.changes_after(tables, target) if change.loop_id == loop.loop_id]
+    return replace(loop, changes=msgpack.packb(_changes_for(loop, _settings_before(loop, later))))
+
+
 def _settings_of(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> dict[str, Any]:
-    then = changes.settings_before(loop, changes.changes_after(tables, target))
+    return _settings_before(loop, changes.changes_after(tables, target))
+
+
+def _settings_before(loop: LoopRecord, later: Sequence[RunChange]) -> dict[str, Any]:
+    then = changes.settings_before(loop, later)
     steering = {name: value for name, value in changes.given_settings(loop).items() if name in protection.STEERING}
     return {name: value for name, value in then.items() if name not in protection.STEERING} | steering
 
@@ -98,13 +109,18 @@ def _change(tables: Tables, loop: LoopRecord, settings: Mapping[str, Any], by: s
     """Raises ArgumentError."""
     if settings == changes.given_settings(loop):
         return None
-    now, wanted = _as_fields(changes.given_settings(loop)), _as_fields(settings)
-    fields = unpacked_map(loop.changes)
-    fields |= {name: wanted.get(name) for name in sorted(now | wanted) if now.get(name) != wanted.get(name)}
+    fields = _changes_for(loop, settings)
     config = changed(unpacked_map(loop.settings), fields)
     Loop.of(config)
     order = None if loop.order is None else order_of(tables, loop.loop_id, config)
     return ChangeLoop(loop.loop_id, msgpack.packb(fields), loop.changes, order, by)
+
+
+def _changes_for(loop: LoopRecord, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the ``changes`` with which a loop has these settings."""
+    now, wanted = _as_fields(changes.given_settings(loop)), _as_fields(settings)
+    differing = {name: wanted.get(name) for name in sorted(now | wanted) if now.get(name) != wanted.get(name)}
+    return unpacked_map(loop.changes) | differing
 
 
 def _as_fields(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -21,6 +21,9 @@ BY: Final = "on_collapse"
 """Stands for the user in the records of an automatic rollback."""
 PLATEAU_GENERATIONS: Final = 3
 """A plateau must last this long before it pauses a loop, because the verdict of a run that gains can waver."""
+COLLAPSED: Final = "its models have collapsed"
+COLLAPSED_AND: Final = f"{COLLAPSED}, and "
+"""Followed by the reason why the loop did not go back."""
 BILLION: Final = 1_000_000_000
 
 
@@ -29,7 +32,7 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
     settings = settings_of(loop)
     if (fall := unanswered_fall(tables, loop)) is not None:
         if settings["on_collapse"] == "pause":
-            return _stop(tables, loop, StopCause.COLLAPSE, "its models have collapsed")
+            return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED)
         return _go_back(tables, loop, fall, now_wall_ms)
     if (why := why_over_budget(tables, loop, settings.get("budget"))) is not None:
         return _stop(tables, loop, StopCause.BUDGET, why)
@@ -61,18 +64,18 @@ def why_over_budget(tables: Tables, loop: LoopRecord, budget: Any) -> str | None
 
 def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) -> Op:
     def stop(reason: str) -> StopLoop:
-        return _stop(tables, loop, StopCause.COLLAPSE, f"its models have collapsed {reason}")
+        return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED_AND + reason)
 
     last = loop.recovery
     if last is not None and protection.stopped_at(loop, StopCause.COLLAPSE) <= last.fall.generation:
-        return stop(f"again after it went back to generation {last.fall.strongest}")
+        return stop(f"it does not go back again after its rollback to generation {last.fall.strongest}")
     command = recovery.plan(tables, loop, fall.strongest, BY)
     if isinstance(command, Rejected):
-        return stop(f"and it cannot go back: {command.detail}")
+        return stop(f"it cannot go back: {command.detail}")
     if command.code is not None and (others := _others_with_code(tables, loop)):
-        return stop(f"and going back would also change the code of {others[0]}")
+        return stop(f"going back would also change the code of {others[0]}")
     if (refusal := recovery.refusal(tables, command)) is not None:
-        return stop(f"and it cannot go back: {refusal.detail}")
+        return stop(f"it cannot go back: {refusal.detail}")
     return replace(command, recovery=Recovery(fall, now_wall_ms, command.restored))
 
 

@@ -10,15 +10,21 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
 from ringraft.state.training.decide.change import newest_loop
 from ringraft.state.training.games import game_name, versions_of
+from ringraft.state.training.protection import STEERING
 from ringraft.state.view import rfc3339
+
+UNLABELLED = STEERING - {"games_from"}
 
 
 def changes_view(tables: Tables, key: str) -> list[RunChange]:
     """Return a run's recorded changes, oldest first."""
     rows: list[RunChange] = []
     for change in changes.changes_of(tables, key):
-        differences = changes.differences_in(change)
+        # A loop that leaves out ``generations``, as an endless one does, has changed nothing.
+        differences = [one for one in changes.differences_in(change) if (one.name, one.new) != ("generations", None)]
         versions = change.versions
+        if not differences and versions is None:
+            continue
         rows.append(
             {
                 "at": rfc3339(change.wall_ms),
@@ -28,6 +34,7 @@ def changes_view(tables: Tables, key: str) -> list[RunChange]:
                 "settings": [{"name": one.name, "old": one.old, "new": one.new} for one in differences],
                 "version": None if versions is None else {"old": versions[0], "new": versions[1]},
                 "text": changes.text_of(differences, versions),
+                "label": changes.text_of([one for one in differences if one.name not in UNLABELLED], versions),
             }
         )
     return rows

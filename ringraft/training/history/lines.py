@@ -15,7 +15,7 @@ from ringraft.state.records import Check, ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.training.protection import fall_of
+from ringraft.state.training.protection import check_of, fall_of
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
@@ -54,6 +54,8 @@ class Line:
     in_gate: frozenset[str] = frozenset()
     """The models that are being judged."""
     fall: Check | None = None
+    check: Check | None = None
+    """The last check for a fall, which may still run."""
 
 
 async def read_lines(
@@ -85,7 +87,7 @@ async def read_lines(
         for key, models, numbers in zip(keys, trained, recorded, strict=True):
             line = _line(key, configs.get(key), models, others, ratings, rated, now_ms)
             line = _with_recorded(line, tables, key, numbers, limit)
-            line = replace(line, fall=fall_of(tables, key))
+            line = replace(line, fall=fall_of(tables, key), check=check_of(tables, key))
             lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
@@ -101,13 +103,15 @@ def verdict_of(line: Line) -> Verdict:
     after = line.generations.get(line.best or "", 0)
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
     found = verdict(line.ratings, list(numbers), best)
-    if (fall := line.fall) is None:
-        return view(found, numbers, best, in_gate)
-    shown = view(replace(found, state=State.LOSING, peak=None), numbers, best, in_gate)
-    shown["detail"] += (
-        f" Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.strongest}."
-    )
-    return shown
+    if (fall := line.fall) is not None:
+        alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.strongest}."
+        shown = view(replace(found, state=State.LOSING, peak=None), numbers, best, in_gate, alarm)
+        return {**shown, "fall": "confirmed"}
+    if (check := line.check) is not None and check.step:
+        alarm = f"Generation {check.generation} seems much weaker than generation {check.strongest}"
+        shown = view(replace(found, peak=None), numbers, best, in_gate, f"{alarm}, which extra games will check.")
+        return {**shown, "fall": "suspected"}
+    return view(found, numbers, best, in_gate)
 
 
 class Verdicts:

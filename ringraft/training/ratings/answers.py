@@ -23,15 +23,18 @@ def interval_view(found: Interval | None) -> ratings.Interval | None:
     return None if found is None else {"value": found.value, "low": found.low, "high": found.high}
 
 
-def view(found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int = 0) -> ratings.Verdict:
+def view(
+    found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int = 0, alarm: str = ""
+) -> ratings.Verdict:
     """``generations`` has the number of each model's agent, and ``best`` is the agent of the best model.
 
-    ``in_gate`` of the newer models are still being judged.
+    ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
     """
+    sentences = _sentences(found, generations, best, in_gate, has_alarm=bool(alarm))
     return {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
-        "detail": " ".join(_sentences(found, generations, best, in_gate)),
+        "detail": " ".join([alarm, *sentences] if alarm else sentences),
         "generation": generations.get(found.model or ""),
         "gain": interval_view(found.gain),
         "first_generation": generations.get(found.first or ""),
@@ -41,7 +44,9 @@ def view(found: Verdict, generations: Mapping[str, int], best: str | None, in_ga
     }
 
 
-def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int) -> list[str]:
+def _sentences(
+    found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int, *, has_alarm: bool
+) -> list[str]:
     if found.model is None:
         return ["A rating needs a finished match." if generations else "No training has finished."]
     name = f"Generation {generations[found.model]}"
@@ -58,7 +63,8 @@ def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None,
         ]
     if found.first is None or found.since is None or found.gain is None or found.recent is None:
         return [f"{name} is the best.", *(kept or ["No newer model is rated yet."])]
-    sentences = [f"{name} compared with generation {generations[found.first]}."]
+    gain = f": {_elo(found.gain)}" if has_alarm else ""
+    sentences = [f"{name} compared with generation {generations[found.first]}{gain}."]
     if found.since not in (found.first, found.model):
         sentences.append(f"Since generation {generations[found.since]}: {_elo(found.recent)}.")
     if best is not None and found.model != best:
@@ -67,7 +73,7 @@ def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None,
         sentences.append(f"It seems much weaker than generation {generations[found.peak]}.")
     elif found.is_contradicted:
         sentences.append("The games against old models and fixed agents do not show this gain.")
-    elif found.state is State.UNCLEAR and found.gain.low > 0 and found.recent.low > 0:
+    elif not has_alarm and found.state is State.UNCLEAR and found.gain.low > 0 and found.recent.low > 0:
         sentences.append("Among this many models, that could still be luck.")
     return sentences + kept
 

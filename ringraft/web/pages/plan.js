@@ -162,7 +162,7 @@ function loop(report) {
         ["Generations finished", endless ? count(finished) : ofTotal(finished, generations), endless && "endless"],
         state === "running" && ["Now", steps[step] ?? step, step !== "end" && `generation ${before + finished + 1}`],
         ["Best model", shortHash(best)],
-        final && ["Final match against the first", percent(100 * final.score.value), record(final)],
+        final && ["Final match against its starting model", percent(100 * final.score.value), record(final)],
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
         ...useFigures(report.use),
         Number.isFinite(report.dollars) && [

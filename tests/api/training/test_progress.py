@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from ringraft.problems.strength import of_ratings
+from ringraft.problems.listing import ProblemList
+from ringraft.problems.strength import of_ratings, still_open
 from ringraft.state.model import Purpose
 from ringraft.training.history import lines
 from ringraft.training.history.lines import Verdicts
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import finish, ok
+from tests.api.finishing import control, finish, ok
 
 A, B, C, ELSEWHERE = (digit * 64 for digit in "abcd")
 HEX = {"board_type": "hex5"}
@@ -112,11 +113,7 @@ async def test_an_unknown_config_and_odd_results_give_empty_lists(api):
         assert (found["models"], found["best"], found["games"]["series"]) == ([], None, [])
 
 
-@pytest.mark.parametrize(
-    ("count", "wins", "answer", "severity"),
-    [(12, 400, "Yes", None), (12, 200, "Not lately", "warning"), (4, 20, "No", "error"), (3, 20, "No", None)],
-)
-async def test_a_running_training_that_does_not_improve_is_a_problem(api, count, wins, answer, severity):
+async def train_and_rate(api, count, wins):
     models = [f"{number:064x}" for number in range(1, count + 1)]
     for number, model in enumerate(models):
         await finish(api, {"work_type": "selfplay", "config": HEX}, result={"games": 1, "sha256": model})
@@ -126,6 +123,29 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
             games = {"candidate": model, "opponent": older, "wins": wins, "losses": 400 - wins}
             await ok(api.post("/elo/result", HEX | games))
     await ok(api.post("/models", {"config": "hex5_2p", "model": models[-1]}))
+
+
+@pytest.mark.parametrize("generations", [2, 40])
+async def test_no_pause_is_advised_for_a_loop_that_ends_soon_or_has_ended(api, generations):
+    node, tables = api.node, api.node.replica.machine.tables
+    await train_and_rate(api, 12, 200)
+    loop = await ok(api.post("/loop/start", HEX | {"generations": generations}))
+    await control(node)
+    problems = ProblemList(node.clock, lambda: True, lambda: tables)
+    await problems.polled(lambda: of_ratings(tables, Verdicts(node.archive, node.results)), still_open)()
+    [problem] = problems.current()
+    assert ("loop pause" in problem.fix) == (generations == 40)
+    await ok(api.post("/loop/cancel", {"id": loop["id"]}))
+    node.clock.advance_ms(1000)
+    assert not problems.current()
+
+
+@pytest.mark.parametrize(
+    ("count", "wins", "answer", "severity"),
+    [(12, 400, "Yes", None), (12, 200, "Not lately", "warning"), (4, 20, "No", "error"), (3, 20, "No", None)],
+)
+async def test_a_running_training_that_does_not_improve_is_a_problem(api, count, wins, answer, severity):
+    await train_and_rate(api, count, wins)
     verdict = (await ok(api.get("/training/progress?config=hex5_2p")))["verdict"]
 
     async def problems():

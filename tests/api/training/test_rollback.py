@@ -10,7 +10,7 @@ import pytest
 
 from ringraft.archive.backlog import Backlog
 from ringraft.auth.principals import Credentials, Principal, Role
-from ringraft.cli.training.generations import _told
+from ringraft.cli.training.generations import rollback_lines
 from ringraft.client import ApiError
 from ringraft.client.work import Work
 from ringraft.duties import generations as recalling
@@ -255,8 +255,8 @@ async def test_the_undo_brings_the_best_model_back_and_a_rejected_generation_is_
     await run.until_after(4, "training")
     before = await run.get("/models/toy")
     done = await run.post("/models/toy/rollback", to=2)
-    assert (done["warnings"], done["excluded_games"]) == ([], 0) and "played no games" in "".join(_told(done))
-    assert _told(done)[-1].endswith(f"rollback {KEY}@4 --best 2")
+    assert (done["warnings"], done["excluded_games"]) == ([], 0) and "played no games" in "".join(rollback_lines(done))
+    assert rollback_lines(done)[-1].endswith(f"rollback {KEY}@4 --best 2")
     undone = await run.post("/models/toy/rollback", to=4, best=2)
     after = await run.get("/models/toy")
     assert (after["model"], after["earlier"], after["abandoned"]) == (run.model(2), before["earlier"], [])
@@ -265,7 +265,7 @@ async def test_the_undo_brings_the_best_model_back_and_a_rejected_generation_is_
     assert (await run.until(lambda item: item["work_type"] == "training"))["config"]["model"] == run.model(2)
     plain = await run.post("/models/toy/rollback", to=4)
     assert plain["warnings"] == [Naming("rejected generation 4", "toy_2p@4 --best 2")]
-    assert _told(plain)[-1].endswith("toy_2p@4 --best 2") and (await run.get("/models/toy"))["generation"] == 4
+    assert rollback_lines(plain)[-1].endswith("toy_2p@4 --best 2") and (await run.get("/models/toy"))["generation"] == 4
     assert (await run.api.post("/models/toy/rollback", {"to": 4, "best": 9}))[0] == 404
 
 
@@ -276,7 +276,9 @@ async def test_a_rollback_counts_the_games_that_it_excludes(run):
     done = await run.post("/models/toy/rollback", to=2)
     games = (await run.get("/datasets/toy"))["excluded"]["games"]
     assert dry["excluded_games"] == done["excluded_games"] == games > 0
-    assert f"{games}, which generations 3-4 played" in "".join(_told(done)) and _told(done)[-1].endswith("toy_2p@4")
+    assert f"{games}, which generations 3-4 played" in "".join(rollback_lines(done)) and rollback_lines(done)[
+        -1
+    ].endswith("toy_2p@4")
 
 
 async def test_a_rollback_does_not_count_what_another_rule_had_excluded(run):
@@ -328,7 +330,7 @@ async def test_games_without_a_generation_stay_and_the_warning_has_their_positio
     good = await imported(run, "of a model that stays", model=run.model(1))
     done = await run.post("/models/toy/rollback", to=2)
     assert done["warnings"] == [Naming("10 games", f"dataset exclude {KEY} --positions {unknown}-{renumbered}")]
-    assert "played no games" not in "".join(_told(done))
+    assert "played no games" not in "".join(rollback_lines(done))
     for span in ([unknown, renumbered], [early]):
         await run.post("/datasets/toy/exclude", positions=span)
     assert (await kept_games(run)).keys() & {early, unknown, renumbered, good} == {good}
@@ -374,10 +376,33 @@ async def test_a_loop_that_continues_a_run_warns_of_other_settings_or_keeps_them
     second = await run.post("/loop/start", **TOY, **SIZES | {"num_games": 4})
     line = f"""ringraft loop set {second["id"]} num_games=2 'params={{"width": 7}}'"""
     assert Naming("num_games from 2 to 4", "params.width from 7 to 1", "keep_settings", line) in second["warnings"]
+    [change] = (await run.get("/training/progress?config=toy"))["changes"]
+    assert "generations" not in change["text"]
     await run.post("/loop/cancel", id=second["id"])
     third = await run.post("/loop/start", **TOY, keep_settings=True, judge_games=4)
     assert await settings(third["id"]) == await settings(first) | {"judge_games": 4}
     assert Naming("continues") not in third["warnings"]
+
+
+@pytest.mark.parametrize("is_same_loop", [False, True])
+async def test_after_a_rollback_the_old_settings_are_those_that_trained_its_generation(run, is_same_loop):
+    good = TOY | SIZES | {"endless": True, "params": {"width": 7}}
+    await run.post("/loop/start", **good)
+    await run.until_after(1, "selfplay")
+    if is_same_loop:
+        await run.post("/loop/set", id=KEY, params={"width": -500}, gate=False)
+    else:
+        await run.post("/loop/cancel", id=KEY)
+        await run.post("/loop/start", **good | {"params": {"width": -500}, "gate": False})
+    await run.until_after(2, "selfplay")
+    await run.post("/loop/cancel", id=KEY)
+    await run.post("/models/toy/rollback", to=1)
+    started = await run.post("/loop/start", **TOY, **SIZES, endless=True, on_collapse="pause")
+    assert Naming("changes params.width from 7 to 1;") in started["warnings"]
+    await run.post("/loop/cancel", id=KEY)
+    await run.post("/loop/start", **TOY, keep_settings=True)
+    status = await run.get(f"/loop/status?id={KEY}")
+    assert (status["params"], status["settings"]) == ({"width": 7}, SIZES)
 
 
 async def test_a_model_does_not_reach_a_trainer_that_reads_only_its_state(run):

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from ringraft.base.outcomes import verdict_text
+from ringraft.cli.training.loops import recovery_lines
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.file_references import _kept_windows, _of_windows
 from ringraft.duties.strength import StrengthWatch
@@ -63,15 +65,20 @@ class Toy:
         node = self.run.api.node
         while True:
             await self.play_matches()
-            await archive(node)
-            context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
-            await StrengthWatch(context, node.archive, node.results).run()
+            await self.read_ratings()
             await self.play_matches()
             if generations.newest(self.run.tables, KEY) >= generation or not await self.work("training", "selfplay"):
                 break
         machine = node.replica.machine
         invariants.check(machine)
         assert StateMachine.restore(list(machine.snapshot())).digest() == machine.digest()
+
+    async def read_ratings(self):
+        node = self.run.api.node
+        await archive(node)
+        context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
+        await StrengthWatch(context, node.archive, node.results).run()
+        await control(node)
 
     async def play_matches(self):
         while await self.work("evaluation"):
@@ -157,6 +164,7 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     await toy.until(6)
     assert toy.problems["models_collapsed"].cause == Naming("generation 6", "generation 5")
     assert (await toy.verdict())["answer"] == "No"
+    assert verdict_text(await toy.verdict()).startswith("No. Generation 6 fell ")
     assert await of_ratings(run.tables, Verdicts(node.archive, node.results)) == []
     toy.gain = 0
     await toy.until(11)
@@ -165,13 +173,16 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     kept = _of_windows(run.tables, KEY, list(_kept_windows(run.tables, KEY)))
     assert window and window <= {file for one in kept for file in one.files}
     assert window.isdisjoint(file for one in _of_windows(run.tables, KEY, ()) for file in one.files)
-    assert (await run.post("/loop/recover", id=toy.id))["generation"] == 5 and toy.problems == {}
+    assert toy.problems["models_collapsed"].fix.endswith(f"recover {KEY}@2"), "from before the recent change"
+    assert (await run.post("/loop/recover", id=toy.id))["generation"] == 2 and toy.problems == {}
+    assert (await run.post("/loop/recover", id=toy.id, to=5))["generation"] == 5 and toy.problems == {}
 
 
 async def test_a_resumed_loop_is_not_paused_for_the_same_fall_which_ends_when_it_catches_up(run, toy):
     await toy.start(on_collapse="pause")
     await toy.collapse()
     assert toy.loop.state == "PAUSED" and toy.problems["models_collapsed"].cause == Naming("width from 1 to 100")
+    assert toy.problems["models_collapsed"].cause.endswith("so its loop has paused itself")
     await toy.set(params={"width": 1})
     await run.post("/loop/resume", id=toy.id)
     await toy.until(9)
@@ -185,7 +196,10 @@ async def test_a_dip_is_checked_and_is_no_collapse(run, toy):
     toy.gain = -100
     await toy.until(5)
     await run.post("/elo/result", **TOY, candidate=run.model(5), opponent=run.model(4), wins=0, losses=40)
+    await toy.read_ratings()
+    assert verdict_text(await toy.verdict()).split(". ")[1] == Naming("Generation 5", "generation 4", "will check")
     await toy.until(5)
+    assert "fall" not in await toy.verdict()
     check = protection.check_of(run.tables, KEY)
     assert (check.generation, check.step, toy.told, toy.rollbacks) == (5, "", {}, [])
 
@@ -239,6 +253,21 @@ async def test_a_spent_budget_pauses_until_it_is_raised(run, toy, kind):
     await run.post("/loop/pause", id=toy.id)
     await toy.set(budget=None)
     assert toy.loop.state == "PAUSED", "only the budget's own pause ends"
+
+
+async def test_a_recovery_says_what_it_abandons_and_that_a_spent_budget_keeps_the_loop_paused(run, toy):
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
+    await toy.start()
+    await toy.until(2)
+    assert not (await toy.set(budget=0.1, judge_games=50))["is_resumed"]
+    await control(run.api.node)
+    lines = recovery_lines(await run.post("/loop/recover", id=toy.id, to=1))
+    assert Naming("abandoned", "generation 2") in lines and f"To undo it: ringraft model rollback {KEY}@2" in lines
+    assert lines[-2:] == [Naming("judge_games from 50"), Naming(KEY, "stays paused", "$0.10")]
+    assert toy.loop.state == "PAUSED"
+    assert (await toy.set(budget=9))["is_resumed"] and toy.loop.state == "ACTIVE"
+    first, _, last = (await run.get("/training/progress?config=toy"))["changes"]
+    assert (first["label"], last["label"]) == ("judge_games from the default to 50", "")
 
 
 async def test_a_games_defaults_fill_a_request_and_give_way_to_it(run, tmp_path_factory):

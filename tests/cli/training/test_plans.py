@@ -183,7 +183,7 @@ def test_a_status_begins_with_the_verdict_and_has_ratings_in_place_of_a_missing_
 
 def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
     _, stdout, stderr = run_at(ungated.address, "loop", "status", "l", "-o", "csv")
-    assert stdout == f"GENERATION,GAMES,MODEL,ELO,SHA-256\n1,4,abababababab,777 ± 50,{'ab' * 32}\n"
+    assert stdout == f"GENERATION,GAMES,MODEL,ELO,ERROR,PROVISIONAL,SHA-256\n1,4,abababababab,777.2,50.1,,{'ab' * 32}\n"
     assert "Too early" in stderr
     assert run_at(ungated.address, *START, "-o", "csv")[1] == "l\n"
 
@@ -191,3 +191,40 @@ def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
 def test_a_finished_loop_names_its_best_model_by_run_and_generation(ungated, run_at):
     ungated.answers["GET", "/loop/status"][1]["state"] = "done"
     assert run_at(ungated.address, *START, "--wait")[2].endswith("ringraft model download mine_2p@1\n")
+
+
+@pytest.fixture
+def ruined(node):
+    """A finished loop whose only model, generation 6, is far weaker than generation 5."""
+    elo = {"value": -470, "low": -623, "high": -318}
+    node.answers["GET", "/loop/status"] = (200, {
+        "id": "l", "state": "done", "config": "mine_2p", "first_generation": 6, "generation": 1, "best": "b",
+        "history": [entry(6, "b", "a", True) | {"score": 0.06, "elo": elo}], "abandoned": [{"first": 6, "last": 6}],
+        "final": {"against": "a", "wins": 2, "draws": 0, "losses": 198, "errors": 0, "elo": elo},
+        "created_at": "2026-01-02T00:00:00Z", "ended_at": "2026-01-04T00:00:00Z", "games": 9,
+    })  # fmt: skip
+    models = [{"model": "a", "generation": 5, "work_id": "t"}, {"model": "b", "generation": 6, "is_abandoned": True}]
+    changes = [
+        {"loop": None, "generation": generation, "at": f"2026-01-0{day}T00:00:00Z", "text": "the code"}
+        for generation, day in ((5, 1), (6, 3), (7, 5))
+    ]
+    node.answers["GET", "/training/progress"] = (200, {"models": models, "changes": changes})
+    return node
+
+
+def test_a_loop_that_lost_its_final_match_says_so_and_offers_its_starting_model(ruined, run_at):
+    summary = run_at(ruined.address, *START, "--wait")[2]
+    assert "against the loop's starting model (generation 5)" in summary and "weaker model" in summary
+    assert summary.endswith("ringraft model download mine_2p@5\n")
+
+
+def test_a_status_marks_an_abandoned_best_model_and_has_the_loops_changes_of_code(ruined, run_at):
+    lines = lines_of(run_at(ruined.address, "loop", "status", "l")[1])
+    assert {"best b, generation 6, abandoned by a rollback", "abandoned generation 6"} <= set(lines)
+    assert "final won 2, drew 0 and lost 198 against the loop's starting model (generation 5)" in lines
+    assert [line for line in lines if "the code" in line] == ["changed for generation 6: the code"]
+
+
+def test_csv_has_a_gates_interval_as_three_numbers(ruined, run_at):
+    headings, row = run_at(ruined.address, "loop", "status", "l", "-o", "csv")[1].splitlines()
+    assert "GATE ELO,GATE ELO LOW,GATE ELO HIGH" in headings and ",-470,-623,-318," in row

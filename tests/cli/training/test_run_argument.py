@@ -1,6 +1,7 @@
 """``GAME[:NAME][@N]`` as the first argument of the training commands, and the older forms that it replaces."""
 
 import asyncio
+import csv
 import json
 
 import pytest
@@ -91,6 +92,11 @@ class Shell:
         assert code == 0, stderr
         return json.loads(stdout)
 
+    async def output(self, line):
+        code, stdout, stderr = await self._run(line)
+        assert code == 0, stderr
+        return stdout or stderr
+
     async def id(self, line):
         return (await self.json(line))["id"]
 
@@ -150,3 +156,23 @@ def test_a_ban_advises_its_rollback_in_todays_form(run_at):
         node.answers["POST", "/admin/distrust"] = (200, answer)
         stderr = run_at(node.address, "node", "ban", "w7")[2]
     assert "w7 is banned" in stderr and "ringraft model rollback nim_2p:a@12" in stderr
+
+
+async def test_a_confirmation_names_the_run(run_at):
+    async with one_node(secret=None) as node:
+        shell = Shell(run_at, node)
+        loop = await shell.id("loop start hex5:a endless=true")
+        for line in (f"pause {loop}", f"resume {loop}", f"set {loop} epochs=2", f"cancel {loop}"):
+            assert f"{loop} (hex5_2p:a)" in await shell.output(f"loop {line}")
+
+
+async def test_generations_are_compared_in_numbers_and_missing_records_are_explained(run_at, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        shell = Shell(run_at, node)
+        for model, wins in ((A, 30), (B, 10)):
+            await generation(api, "a", model)
+            await games(api, model, "random", wins, 10)
+        first, second = csv.DictReader((await shell.output("elo compare hex5:a@1 hex5:a@2 -o csv")).splitlines())
+        assert float(second["ELO"]) - float(first["ELO"]) == pytest.approx(float(second["LEAD"]), abs=1)
+        assert float(first["ERROR"]) > 0 and first["PROVISIONAL"] == "false"
+        assert "no game records are kept" in await shell.output(f"model games hex5:a@1 --to {tmp_path}")
