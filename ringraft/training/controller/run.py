@@ -1,4 +1,7 @@
-"""Decides what happens next in a run, which is one experiment or a variant's training without a name."""
+"""Decides what happens next in a run.
+
+An endless loop's self-play and trainings are not decided here, but at each claim (``state.training.campaigns``).
+"""
 
 from __future__ import annotations
 

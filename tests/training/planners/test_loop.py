@@ -406,6 +406,19 @@ def test_changed_settings_reach_the_next_step():
     assert (training["params"], len(training["files"]), queue.last()["generation"]) == ({"piles": 4}, 100, 1)
 
 
+def test_generations_that_are_added_during_the_last_match_are_trained():
+    def play(item):
+        if ".final" in item["work_id"]:
+            queue.cluster["changes"] = {"generations": 3}
+        return players(item)
+
+    players = Players(edge=1.0)
+    queue = PlanQueue(play)
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop", "generations": 2}))
+    queue.run()
+    assert (queue.last()["state"], queue.last()["generation"], len(players.trained)) == ("done", 3, 3)
+
+
 def run_on_other_games(play):
     queue = PlanQueue(lambda item: play(item | {"config": {"files": [], **item["config"]}}))
     queue.cluster["peer"] = content("peer")
@@ -441,7 +454,8 @@ def test_with_games_from_a_loop_fails_once_the_games_have_stopped_coming():
 
 def test_ids_seeds_counts_and_reports_are_those_of_release_0_4():
     """The digest is from that release's planner, given today's new seed for a model that could not play."""
+    ended_early = {11, 29}  # That release ignored generations that were added during the last match.
     assert (
-        digest([list(tell(seed, plan)) for seed in range(60)])
-        == "e75a8b1f9008eb3bdfb91150398e9dd15e12302c5dfa41e8fc296d43cfc0eadc"
+        digest([list(tell(seed, plan)) for seed in range(60) if seed not in ended_early])
+        == "ac72d43fa082c8b3bf24870c5e5b3a122da4e3212a6aaf9ff754099287415be0"
     )

@@ -1,6 +1,6 @@
 """Records what a loop's items have done: their time, their games, the history of models, and failures in a row.
 
-It only counts. The controller decides what the failures mean.
+It counts, and ends a loop after its last step. The controller decides what the failures mean.
 """
 
 from __future__ import annotations

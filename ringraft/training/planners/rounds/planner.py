@@ -1,6 +1,7 @@
 """Takes one step of a loop with an end: it records the round that has ended, and adds what is then due.
 
-A rollback, a promotion by hand, a resume and the controller's retry all just drop the round. What is due follows.
+A rollback, a promotion by hand, the resume of a failed loop and the controller's retry all just drop the round. So does
+a higher ``generations`` during the last matches. What is due follows.
 
 The loop's best model becomes the run's. If the run has another best model, from a campaign or an earlier loop, the
 loop's last model must first beat that one in a gauntlet.
@@ -25,7 +26,7 @@ from ringraft.training.planners.game import GAME_KEYS
 from ringraft.training.planners.judging import Gate, Item, Judge, Standing
 from ringraft.training.planners.loop import Loop, changed, needs_dataset
 from ringraft.training.planners.rounds.items import Items
-from ringraft.training.planners.rounds.progress import END, JUDGE, PLAY, PROMOTE, TRAIN, Progress
+from ringraft.training.planners.rounds.progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING, END, START, Progress
 from ringraft.training.planners.rounds.reports import report_final, report_generation, report_progress
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step
 from ringraft.training.ratings import agreement
@@ -70,7 +71,7 @@ class Turn:
         self._progress = progress = Progress.of(config)
         self._items = Items(name, self._loop, progress)
         self._plays = not config.get("games_from")
-        self._has_games = progress.step in (JUDGE, PROMOTE)
+        self._has_games = progress.step in (AFTER_TRAINING, AFTER_GATE)
         """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
         self._has_begun = progress.step != END
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
@@ -90,12 +91,12 @@ class Turn:
         if cycle.is_over:
             return self._add_last_matches()
         if not cycle.is_training_due:
-            return self._wait_for(self._items.make_games(cycle.games_wanted or 0), TRAIN)
+            return self._wait_for(self._items.make_games(cycle.games_wanted or 0), AFTER_PLAY)
         items = self._items.make_training()
         # The next games wait for the first model, and those beside a training's first try are enough.
         if self._plays and progress.best and not progress.tries:
             items += self._items.make_games(cycle.with_training().games_wanted or 0, later=1)
-        return self._wait_for(items, JUDGE)
+        return self._wait_for(items, AFTER_TRAINING)
 
     def _cycle(self) -> Cycle:
         """The loop is one that plays a generation ahead, and stops."""
@@ -126,14 +127,20 @@ class Turn:
     def record_round(self, *, is_resumed: bool) -> Step | None:
         progress = self._progress
         is_overruled = self._standing.choices > progress.choices
+        is_extended = progress.step == END and not self._cycle().is_over
         progress.choices = max(progress.choices, self._standing.choices)
         self._record_rating_games()
-        if progress.step == PLAY:
+        if progress.step == START:
             self._start()
-        elif is_overruled or is_resumed:
+        elif is_overruled or is_resumed or is_extended:
             self._drop_round(is_overruled=is_overruled)
         else:
-            recorders = {TRAIN: self._record_games, JUDGE: self._record_training, PROMOTE: self._judge, END: self._end}
+            recorders = {
+                AFTER_PLAY: self._record_games,
+                AFTER_TRAINING: self._record_training,
+                AFTER_GATE: self._judge,
+                END: self._end,
+            }
             return recorders[progress.step]()
         return None
 
@@ -162,7 +169,7 @@ class Turn:
         progress.drop_candidate()
         if is_overruled:
             self._take_best()
-        elif progress.step == PROMOTE:
+        elif progress.step == AFTER_GATE:
             progress.renumber(progress.number + 1)
             progress.retrained = [progress.repeats]  # The same seed might give the same model.
         elif progress.step == END:
@@ -273,7 +280,7 @@ class Turn:
             return Step(self._report("failed", why=why, failed_item=work_id))
         self._progress.repeats += 1
         self._progress.waited = [waits + 1, idle_waits + 1, games]
-        step = self._wait_for((), TRAIN)
+        step = self._wait_for((), AFTER_PLAY)
         wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
         return replace(step, then={**(step.then or {}), "not_before": rfc3339(training.finished_wall_ms + wait_ms)})
 
@@ -316,7 +323,7 @@ class Turn:
         if progress.checked or (played and not total.games):
             return self._judge_without_games(candidate, opponent, played)
         matches = ledger.checked()
-        asked = judge.gate.games + ledger.extra_games if progress.step == PROMOTE else 0
+        asked = judge.gate.games + ledger.extra_games if progress.step == AFTER_GATE else 0
         more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
             progress.judged = list(astuple(total)) if played else ()
@@ -324,7 +331,7 @@ class Turn:
             games = range(asked, asked + more.games)
             judge = judge.spread(self._config, more.games)
             items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
-            return self._wait_for(items, PROMOTE)
+            return self._wait_for(items, AFTER_GATE)
         self._end_generation(
             matches[opponent].tally,
             errors=asked - total.games,
@@ -340,7 +347,7 @@ class Turn:
         # A worker of an earlier release would take the checks for games of the gate.
         if not progress.checked and opponent != candidate and self._cluster.get("is_leader"):
             progress.checked = [work_id, error]
-            return self._wait_for(self._items.make_checks(candidate, opponent), PROMOTE)
+            return self._wait_for(self._items.make_checks(candidate, opponent), AFTER_GATE)
         if not progress.checked or not gate.is_best_broken(played.values(), candidate):
             return self._fail(NO_MATCH, work_id, error)
         progress.first = candidate  # The earlier models may not be able to play a final match.

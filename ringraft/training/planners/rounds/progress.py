@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from ringraft.training.planners.judging import Earlier
 
-PLAY: Final = "play"
-TRAIN: Final = "train"
-JUDGE: Final = "judge"
-PROMOTE: Final = "promote"
+START: Final = "play"
+AFTER_PLAY: Final = "train"
+AFTER_TRAINING: Final = "judge"
+AFTER_GATE: Final = "promote"
 END: Final = "end"
 """The names of steps: the first, and those that wait for self-play, a training, a gate and the last matches."""
 _ALWAYS_STORED: Final = ("generation", "best", "first", "tries", "positions")
@@ -23,7 +23,7 @@ _ALWAYS_STORED: Final = ("generation", "best", "first", "tries", "positions")
 
 @dataclass(slots=True)
 class Progress:
-    step: str = PLAY
+    step: str = START
     plan: int = 0
     """The number of the step."""
     generation: int = 0
