@@ -17,7 +17,8 @@ from ringraft.state.tables import Tables
 
 POLL_S: Final = 1.0
 LISTED_MAX: Final = 8
-LINE_CHARS_MAX: Final = 230
+LIST_CHARS_MAX: Final = 1840
+"""The problems of one notice share this room."""
 FORECAST_CLEAR_S: Final = 21_600.0
 """A forecast wavers, and a new leader has none at first. It counts as gone only after this long."""
 
@@ -27,7 +28,8 @@ def _notice_of(due: Sequence[tuple[Problem, Notice]]) -> AddNotice:
     (first, told), keys = due[0], tuple(key for one, _ in due for key in one.keys)
     if len(due) == 1:
         return AddNotice(told.topic, told.title, first.text, first.page, keys)
-    lines = [shortened(one.text, LINE_CHARS_MAX) for one, _ in due[:LISTED_MAX]]
+    listed = due[:LISTED_MAX]
+    lines = [shortened(one.text, LIST_CHARS_MAX // len(listed)) for one, _ in listed]
     to_page = first.page if all(one.page == first.page for one, _ in due) else ""
     return AddNotice(told.topic, f"{told.title}, and {len(due) - 1} more", "\n".join(lines), to_page, keys)
 

@@ -199,6 +199,12 @@ def test_a_condition_that_flaps_is_told_again_only_after_it_was_gone_for_a_while
     assert told == [0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1]
 
 
+def test_two_problems_that_arise_together_are_told_whole():
+    cause, notice = "a long cause " * 30, Notice("voter_down", "", ())
+    [told] = Told().after(0, [Problem("voter_down", name, ERROR, cause, "", "", notice=notice) for name in "ab"])
+    assert told.text.count(cause) == 2
+
+
 def machine(name, cost=None, idle_s=(), state=MemberState.ALIVE):
     gpus = [GpuUse(0, "GPU", {"percent": 0 if each else 90, "idle_s": each, "unused_s": 0}, []) for each in idle_s]
     return Machine(SimpleNamespace(node_id=name, state=state, resources={}), cost, 0, gpus)
