@@ -231,7 +231,7 @@ def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
     orders = (tables.campaigns[name].order for name in names)
     keys = {dataset.key, *datasets.trainers_on(tables, dataset.key)}
     sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) in keys}
-    return sizes | {size for key in keys if (size := tables.datasets[key].window)}
+    return sizes | {size for key in keys if key in tables.datasets and (size := tables.datasets[key].window)}
 
 
 def _of_records(tables: Tables) -> Iterator[Reference]:

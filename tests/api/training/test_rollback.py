@@ -614,3 +614,10 @@ async def test_a_rollback_to_a_lost_state_is_refused_and_old_games_are_a_warning
     assert (status, problem["detail"]) == (409, Naming("generation 2", "1, 3"))
     run.api.node.clock.advance_ms(round(1000 * run.api.node.settings.data.retention_s))
     assert (await run.post("/models/toy/rollback", to=1))["warnings"] == [Naming("data.games_retention_s")]
+
+
+async def test_a_rollback_of_a_run_without_games_is_refused(run):
+    await run.post("/models", config="toy", model="1" * 64)
+    for dry_run in (True, False):
+        status, problem, _ = await run.api.post("/models/toy/rollback", {"to": 5, "dry_run": dry_run})
+        assert (status, problem["code"]) == (404, "not_found")
