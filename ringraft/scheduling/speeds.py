@@ -6,6 +6,7 @@ Workers are compared by self-play, whose items are alike. Node ids are in lower 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from statistics import geometric_mean, median
 from typing import Final, NamedTuple
 
@@ -21,6 +22,8 @@ SLOWER: Final = 1.5
 SLOWER_AT_FIRST: Final = 2
 RUNS_MIN: Final = 4
 """The same while either has fewer runs than this, because equal workers' single runs differ too."""
+WORKERS_SAMPLED: Final = 8
+"""So many workers stand for the rest of the fleet."""
 HOUR_MS: Final = 3_600_000
 
 
@@ -99,8 +102,22 @@ def slowness(tables: Tables, variant: str, node_id: str, other: str) -> float:
     own_kinds = {run.kind for run in own}
     for run in reversed(others):
         if run.kind in own_kinds:
-            return compare(runs_of(tables, node_id, run.kind), runs_of(tables, other, run.kind))
+            ratio = compare(runs_of(tables, node_id, run.kind), runs_of(tables, other, run.kind))
+            is_doubtful = 1 < ratio < SLOWER_AT_FIRST
+            return 1 if is_doubtful and _are_both_usual(tables, run.kind, node_id, other) else ratio
     return 1
+
+
+def _are_both_usual(tables: Tables, kind: int, slower: str, faster: str) -> bool:
+    """Whether neither of two workers differs from the rest of the fleet.
+
+    Fifty equal workers make over a thousand pairs, and some of those differ by chance.
+    """
+    rest = (runs_of(tables, name, kind) for name in tables.paces if name not in (slower, faster))
+    usual = [run for runs in islice(filter(None, rest), WORKERS_SAMPLED) for run in runs]
+    if not usual:
+        return False
+    return compare(runs_of(tables, slower, kind), usual) == 1 and compare(usual, runs_of(tables, faster, kind)) == 1
 
 
 def is_slower(tables: Tables, variant: str, node_id: str, other: str) -> bool:

@@ -1,5 +1,8 @@
 """Which items the leader copies, which runs it stops, and that none of its numbers is a replicated rule."""
 
+import random
+from itertools import permutations
+
 import pytest
 
 from ringraft.membership.base import Member, MemberState
@@ -30,6 +33,30 @@ def test_an_item_is_copied_if_it_is_overdue_or_the_copy_would_end_first(holder, 
     leader.start("holder")
     leader.advance(ran)
     assert bool(leader.start("other")) == is_copied
+
+
+def fleet_with_runs(factors, spread):
+    """Each worker has played five items, whose times vary by ``spread``."""
+    leader, chance = measured(9999), random.Random(1)
+    for node, factor in factors.items():
+        leader.register(node)
+        for _ in range(5):
+            leader.finish(leader.start(node)[0], factor * chance.uniform(1 - spread, 1 + spread))
+    return leader.tables
+
+
+def slower_pairs(tables):
+    return {pair for pair in permutations(tables.paces, 2) if speeds.is_slower(tables, HEX, *pair)}
+
+
+def test_none_of_many_equal_workers_is_slower_by_chance():
+    assert not slower_pairs(fleet_with_runs({f"m{number}": 1 for number in range(100)}, spread=0.4))
+
+
+def test_a_worker_that_differs_from_the_fleet_is_found():
+    equal = dict.fromkeys("abc", 1)
+    assert slower_pairs(fleet_with_runs(equal | {"slow": 1.7}, spread=0)) == {("slow", node) for node in equal}
+    assert slower_pairs(fleet_with_runs(equal | {"fast": 0.6}, spread=0)) == {(node, "fast") for node in equal}
 
 
 def test_games_that_nothing_waits_for_are_copied_only_if_they_seem_to_hang():
