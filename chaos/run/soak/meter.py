@@ -35,7 +35,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
 from ringraft.state.training.pages import PAGE_BYTES, items_of
-from ringraft.state.training.volumes import totals_of
+from ringraft.state.training.volumes import opened_pages, totals_of, volumes_of
 from ringraft.telemetry.history import HISTORY_FILE
 from ringraft.telemetry.process_log import FILES_KEPT
 from ringraft.training.controller.kept_states import with_kept_window
@@ -210,7 +210,9 @@ class Meter:
 
     async def _over_limit(self) -> str:
         rig = self._rig
-        pages = list((await state_of(rig)).tables.game_pages.values())
+        tables = (await state_of(rig)).tables
+        kept = _pages_kept_for_rollbacks(tables)
+        pages = [page for page in tables.game_pages.values() if page.number not in kept]
         if sum(len(pack_record(one)) for one in pages) > 3 * PAGE_BYTES:
             return f"the state has {len(pages)} pages of games, although it is to list {LISTED_FILES} files"
         for one in rig.voters:
@@ -309,13 +311,30 @@ def _resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def _kept_for_rollbacks(tables: Tables) -> set[str]:
-    """Return the files in the window of each protected generation, and in as many items after it."""
-    files: set[str] = set()
+def _protected_positions(tables: Tables) -> Iterator[range]:
+    """The window of each protected generation, and as many items after it."""
     for number in with_kept_window(tables, game.VARIANT):
         span = tables.generations[game.VARIANT, number].span
         assert span is not None
         first, end = span[1][0], span[2][0]
-        for _, played in datasets.listed(tables, tables.datasets[game.VARIANT], first, 2 * end - first):
+        yield range(first, 2 * end - first)
+
+
+def _kept_for_rollbacks(tables: Tables) -> set[str]:
+    """Return the files at the protected positions."""
+    files: set[str] = set()
+    for positions in _protected_positions(tables):
+        for _, played in datasets.listed(tables, tables.datasets[game.VARIANT], positions.start, positions.stop):
             files.update(sha256.hex() for sha256, _ in played.files)
     return files
+
+
+def _pages_kept_for_rollbacks(tables: Tables) -> set[int]:
+    """Return the page numbers of the volumes that stay open for a protected position."""
+    numbers: set[int] = set()
+    for positions in _protected_positions(tables):
+        dataset = tables.datasets[game.VARIANT]
+        for volume in volumes_of(tables, dataset):
+            if volume.before[0] < positions.stop and positions.start < volume.after[0]:
+                numbers.update(opened_pages(dataset, volume.number))
+    return numbers

@@ -29,6 +29,7 @@ LOG_FILE_BYTES: Final = 2048
 CONSTANTS: Final[dict[str, dict[str, float]]] = {
     "ringraft.duties.store_upkeep": {"IDLE_S": 1.0, "COLLECT_EVERY_S": 1.0, "REPLACED_KEPT_S": 1.0, "ROUND_S": 0.2},
     "ringraft.duties.file_replication": {"COLLECT_EVERY_S": 1.0},
+    "ringraft.duties.opener": {"OPEN_MS_MIN": 1000},
     # Output is still forwarded, and fetched at a start. A round in the seconds of folding would bring it back.
     "ringraft.api.app": {"ELO_SYNC_S": 5.0, "OUTPUT_SYNC_S": 86_400.0},
     "ringraft.state.training.exclusions": {"PAGES_SPARE": 0},
