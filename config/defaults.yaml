@@ -152,7 +152,7 @@ http:
   waiters_max: 10000       # long polls waiting on one node; each holds a connection
   header_timeout_s: 5      # time allowed for a request's headers to arrive
   body_timeout_s: 10       # a request's body is refused after this time without progress; under 512 bytes a second is none
-  idle_timeout_s: 30       # idle connections are closed after this; longer than the clients' keep-alive
+  idle_timeout_s: 180      # idle connections are closed after this; a large fleet's workers reuse theirs only every minute or so
   requests_per_s: 1000     # rate limit per token and node, with a burst of twice as many; the roles admin and peer have no limit
   connections_max: 32000   # open connections and forwarded requests: six for each of 5,000 workers; fewer if the limit of open files is lower
   connections_per_address_max: 16000 # open connections from one address, such as a fleet behind NAT

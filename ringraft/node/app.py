@@ -88,8 +88,8 @@ log = logging.getLogger(__name__)
 
 CONNECTIONS_MAX = 1024
 """Outgoing connections beside those of forwarded requests, which count against ``http.connections_max``."""
-KEEP_ALIVE_S = 27.0
-"""An idle connection is kept almost until ``http.idle_timeout_s``. A TLS handshake costs a voter several requests."""
+KEEP_ALIVE_SHARE = 0.9
+"""Of ``http.idle_timeout_s``, for which an idle connection is kept. A TLS handshake costs a voter several requests."""
 TRAFFIC_PACES = 10
 """In a large cluster a node reports its traffic once in this many heartbeats, because each report is a log entry."""
 
@@ -432,7 +432,8 @@ class Node:
                 await self._open_log(directory)
         directory.save(self.identity)
         connector = aiohttp.TCPConnector(
-            keepalive_timeout=KEEP_ALIVE_S, limit=CONNECTIONS_MAX + settings.http.connections_max
+            keepalive_timeout=KEEP_ALIVE_SHARE * settings.http.idle_timeout_s,
+            limit=CONNECTIONS_MAX + settings.http.connections_max,
         )
         self._client = aiohttp.ClientSession(connector=connector)
         self._build_membership(peers)
