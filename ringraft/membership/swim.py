@@ -209,6 +209,9 @@ class Swim:
 
     async def _follow(self, cluster: kinship.Cluster, events: Any) -> None:
         try:
+            # A node that joined between the library's start and the subscription has caused no event.
+            if self._resync(cluster):
+                self._on_change()
             async for event in events:
                 if self._take(cluster, event):
                     self._on_change()

@@ -1,4 +1,8 @@
-"""The failure detectors without a network: which detector decides a node's status, and when."""
+"""Which failure detector decides a node's status, and when."""
+
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +19,7 @@ from ringraft.membership.sightings import (
 )
 from ringraft.membership.swim import SwimTimers, swim_key
 from ringraft.membership.table import FORGET_S, MemberTable, Timers
+from tests.waiting import HANG_S
 
 ALIVE, SUSPECT, DEAD, LEFT = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD, MemberState.LEFT
 TIMERS = Timers.derive(heartbeat_s=1, peer_timeout_s=5, startup_grace_s=10)
@@ -113,3 +118,43 @@ def test_the_key_is_hkdf_and_the_timers_have_an_order():
     assert timers.gossip_s < timers.probe_timeout_s < timers.probe_s < timers.rejoin_s < timers.push_pull_s
     with pytest.raises(ValueError, match=r"peer_timeout_s \(1.5\) must exceed 1.5 × membership.heartbeat_s \(1\)"):
         SwimTimers.derive(heartbeat_s=1, dead_s=1.5)
+
+
+JOINED_EARLY = """
+import asyncio
+from ringraft.base.clock import SystemClock
+from ringraft.membership.swim import Swim, SwimEndpoint, SwimTimers
+from ringraft.node.process import exit_immediately
+from tests.membership.test_detectors import report
+
+seeds = {}
+
+class Slow(Swim):
+    async def _open(self):
+        cluster = await super()._open()
+        seeds["slow"] = cluster.local.addr
+        while len(cluster.members()) < 2:
+            await asyncio.sleep(0.01)
+        return cluster
+
+def make(kind, name, on_change):
+    place, timers = SwimEndpoint("127.0.0.1:0", None, ()), SwimTimers.derive(heartbeat_s=1, dead_s=5)
+    return kind(place=place, timers=timers, clock=SystemClock(), own=lambda: report(name), seeds=lambda: seeds,
+                on_change=on_change, on_failure=print)
+
+async def main():
+    changed = asyncio.Event()
+    slow, quick = make(Slow, "slow", changed.set), make(Swim, "quick", lambda: None)
+    await asyncio.gather(slow.start(), quick.start())
+    await changed.wait()
+    print(*slow.sightings.all(), flush=True)
+    exit_immediately(0)
+
+asyncio.run(main())
+"""
+
+
+def test_swim_sees_a_node_that_joined_while_it_started():
+    """In a process of its own, because the library's thread may abort an interpreter that exits."""
+    command, root = [sys.executable, "-c", JOINED_EARLY], Path(__file__).parents[2]
+    assert subprocess.check_output(command, cwd=root, text=True, timeout=HANG_S) == "quick\n"
