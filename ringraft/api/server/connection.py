@@ -47,6 +47,8 @@ HANDSHAKES_MAX: Final = 2
 """TLS handshakes that begin in one iteration of the event loop. Each costs more than a request, and Raft waits."""
 ACCEPTS_MAX: Final = 16
 """The same for connections without TLS, and for those that are closed without a handshake."""
+HELLO_WAIT_S: Final = 1
+"""The kernel keeps a TLS connection back until its first message arrives, or for this long."""
 HELLO_AGE_S_MAX: Final = 1.0
 """While connections keep waiting to be accepted, one that has waited this long gets no handshake."""
 LAST_DATA_MS: Final = struct.Struct("52xI")
@@ -425,6 +427,9 @@ class Listener:
         """Since when connections have been waiting to be accepted."""
         self._opening: set[asyncio.Task[None]] = set()
         bound.setblocking(False)
+        if contexts is not None and sys.platform == "linux":
+            # Otherwise hundreds of connections could be accepted first, and then all send their hellos at once.
+            bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, HELLO_WAIT_S)
         bound.listen(backlog)
         self._resume()
 

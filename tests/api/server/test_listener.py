@@ -42,7 +42,9 @@ def test_closing_during_an_accept_logs_no_error_and_frees_the_slot(new_loop, ite
     assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-async def test_a_burst_of_tls_handshakes_is_spread_over_iterations_of_the_loop(tmp_path):
+async def test_a_burst_of_tls_handshakes_is_spread_over_iterations_of_the_loop(tmp_path, monkeypatch):
+    monkeypatch.setattr(connection, "HELLO_WAIT_S", 600)
+    monkeypatch.setattr(connection, "HELLO_AGE_S_MAX", 600)
     vault, clients = CertificateDirectory(tmp_path), 3 * HANDSHAKES_MAX
     vault.issue("n1")
     contexts = Contexts(Files(*vault.paths("n1"), vault.ca_file, "n1", True, ()))
@@ -50,8 +52,11 @@ async def test_a_burst_of_tls_handshakes_is_spread_over_iterations_of_the_loop(t
     bound = socket.create_server(("127.0.0.1", 0))
     listener = Listener(web.Server(None), bound, limiter, contexts, backlog=100)
     with ExitStack() as stack:
-        for _ in range(clients):
-            stack.enter_context(socket.create_connection(bound.getsockname()))
+        connections = [stack.enter_context(socket.create_connection(bound.getsockname())) for _ in range(clients)]
+        await leave_time_async(0.05, for_="connections without a hello to be accepted")
+        assert len(limiter) == 0
+        for client in connections:
+            client.sendall(b"\x16")
         while (before := len(limiter)) < clients:
             await asyncio.sleep(0)
             assert len(limiter) - before <= HANDSHAKES_MAX
