@@ -51,7 +51,9 @@ SETUP_LOG: Final = "setup.log"
 BUNDLES_MAX: Final = 32
 """The maximum number of cached bundles, and of remembered failures."""
 FAILURE_TTL_S: Final = 60.0
-"""For this long, other items reuse a setup's failure instead of running the setup again."""
+"""For this long after a failed setup, the items that were tried here are left to other workers."""
+FAILURE_SHARED_S: Final = 10.0
+"""For this long, other items reuse a setup's failure. A loop waits longer, so that its next try runs the setup."""
 OUTPUT_KEPT_BYTES: Final = 64 << 10
 """The size of the tail of a setup's output that is kept for the logs of later items."""
 OUTPUT_SHOWN_CHARS: Final = 1500
@@ -179,10 +181,10 @@ class Bundles:
             with self._lock:
                 self._users -= Counter([sha256])
 
-    def has_failed(self, sha256: str) -> bool:
+    def has_failed(self, sha256: str, within_s: float = FAILURE_TTL_S) -> bool:
         """Whether the bundle's setup failed on this worker recently."""
         failed = self._failed.get(sha256)
-        return failed is not None and time.monotonic() - failed.failed_s < FAILURE_TTL_S
+        return failed is not None and time.monotonic() - failed.failed_s < within_s
 
     async def prepare(self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog) -> Prepared:
         """Return the bundle, ready to run. Raises SetupFailed, TransferFailed, BundleError, ArgumentError.
@@ -199,7 +201,7 @@ class Bundles:
                 self._ready[sha256] = ready
                 os.utime(ready.prepared.directory.parent)
                 return ready.prepared
-        if build is None and self.has_failed(sha256) and work_id not in self._failed[sha256].seen_by:
+        if build is None and self.has_failed(sha256, FAILURE_SHARED_S) and work_id not in self._failed[sha256].seen_by:
             build = self._failed[sha256]
         if build is None:
             self._failed.pop(sha256, None)

@@ -155,6 +155,18 @@ async def test_a_failing_setup_is_one_failure_that_shows_and_costs_no_games(run,
     assert {item["game"]["version"] for item in run.seen} == {run.tables.games["toy"].version}
 
 
+@pytest.mark.parametrize("purpose", ["play", "train", "gate"])
+async def test_a_setup_that_was_waited_out_counts_against_no_worker(run, kind, purpose):
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True)
+    await start(run, kind)
+    await work(run, lambda: promotions(run) == 1)
+    await work(run, lambda: record(run).is_backing_off, cannot_set_up, purpose)
+    assert run.tables.worker_faults
+    pass_time(run, failures.FIRST_WAIT_MS)
+    await control(run.api.node)
+    assert not run.tables.worker_faults
+
+
 async def test_a_new_loop_whose_setup_never_works_fails_within_minutes(run, kind):
     await start(run, kind)
     await work(run, lambda: False, cannot_set_up)

@@ -2,8 +2,10 @@
 
 import os
 import tempfile
+import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,7 +14,8 @@ from ringraft.base.endings import SETUP_FAILED
 from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
-from ringraft.worker.bundles import setup_failover
+from ringraft.training.controller.failures import FIRST_WAIT_MS
+from ringraft.worker.bundles import cache, setup_failover
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.staging import Staging
@@ -146,7 +149,10 @@ async def test_a_setup_that_hangs_is_killed(start, bundle, cluster, tmp_path, wh
     await until(lambda: not (tmp_path / "pid").exists() or not alive(int((tmp_path / "pid").read_text())))
 
 
-async def test_a_failed_setup_shows_its_output_and_a_new_version_works_at_once(start, bundle, cluster, tmp_path):
+async def test_a_failed_setup_shows_its_output_and_a_new_version_works_at_once(
+    start, bundle, cluster, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(cache, "FAILURE_SHARED_S", 3600)
     broken = bundle(setup=f"echo run >> {tmp_path}/runs; echo no compiler >&2; echo giving up; exit 7")
     worker = await start(slots=1)
     for name in "ab":
@@ -161,6 +167,19 @@ async def test_a_failed_setup_shows_its_output_and_a_new_version_works_at_once(s
     assert (tmp_path / "runs").read_text() == "run\nrun\n", "another attempt tries the setup again"
     cluster.add("c", "stage", {"script": "echo fine"}, game=bundle(setup="true"))
     assert await printed(cluster, "c") == ["fine"]
+
+
+async def test_a_loops_next_try_runs_the_failed_setup_again(start, bundle, cluster, tmp_path, monkeypatch):
+    now_s = 1000.0
+    monkeypatch.setattr(cache, "time", SimpleNamespace(monotonic=lambda: now_s, time=time.time))
+    flaky = bundle(setup=f"cat {tmp_path}/mirror")
+    await start(slots=1)
+    cluster.add("a", "stage", game=flaky)
+    await until(lambda: cluster.reports["fail"])
+    (tmp_path / "mirror").touch()
+    now_s += FIRST_WAIT_MS / 1000
+    cluster.add("b", "stage", {"script": "echo fine"}, game=flaky)
+    assert await printed(cluster, "b") == ["fine"]
 
 
 def failed_on(node_id):

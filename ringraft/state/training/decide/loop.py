@@ -230,6 +230,14 @@ class LoopChanges:
     def forget_worker_failures(self) -> None:
         if (order := self.record.order) is not None:
             self.records |= after_repair(self._tables, [loops.campaign_id(one) for one in (order.play, order.train)])
+        if self._tables.version >= loops.CONTROLLER_SINCE:
+            for key, fault in sorted(self._tables.worker_faults.items()):
+                if not fault.suspensions and any(self._owns(work_id) for work_id, _ in fault.items):
+                    self.records["worker_fault", key] = None
+
+    def _owns(self, work_id: str) -> bool:
+        item = self._tables.items.get(work_id)
+        return item is not None and loops.loop_id_of(self._tables, item) == self.record.loop_id
 
     def raise_revision(self) -> None:
         if self._tables.version >= loops.CONTROLLER_SINCE:
