@@ -294,7 +294,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--check",
         action="store_true",
-        help=f"fail on over {REQUESTS_PER_ITEM_MAX} requests an item, stopped games, a dead node or no training",
+        help=f"in CI, fail on over {REQUESTS_PER_ITEM_MAX} requests an item, stopped games, a dead node or no training",
     )
     parser.add_argument("--json", action="store_true", help="print the figures as one object")
     options = parser.parse_args()

@@ -155,10 +155,12 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
         cure_s = COPY_STARTS_S
         if item.spec.id in tables.copies:
             cure_s += copies.TRAINING_MARGIN * (took_ms or 0) / 1000
-            cause += f", so a copy runs on {tables.copies[item.spec.id].grant.node_id}"
+            copy = tables.copies[item.spec.id].grant
+            cause += f", and a copy has run for {ran_ms(copy, log_ms) / 1000:,.0f} s on {copy.node_id}"
         if others:
             cause += f" (and {counted(len(others), 'more item')})"
-        fix = f"if it hangs, restart that worker, and give the stage a timeout_s; read ringraft work logs {name}"
+        holder = item.grant.node_id
+        fix = f"if it hangs, restart {holder}, and give the stage a timeout_s; read ringraft work logs {name}"
         notice = Notice("loop_failed", f"An item of {key} seems to hang", after_s=cure_s)
         yield Problem("items_hung", key, WARNING, cause, fix, page_of("item", name), notice=notice)
 
