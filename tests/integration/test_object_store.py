@@ -926,3 +926,21 @@ async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkey
     for _ in range(3):
         await one.round()
     assert [await one.has(sha256) for sha256 in saves] == [False, True, False], "a retry needs the last one"
+
+
+async def test_the_store_is_probed_again_if_a_request_used_it_before_the_second_probe(endpoint, tmp_path):
+    class Forming(ObjectStore):
+        async def probe(self):
+            nonlocal folder
+            await super().probe()
+            folder = folder_of("c", "formed")
+            await self.folders()
+
+    folder, access = None, partial(object_store.access, endpoint, fresh("forming"))
+    store = Forming(access, node_id="n1", folder=lambda: folder, clock=SystemClock(), directory=tmp_path)
+    watching = asyncio.create_task(store.watch(3600))
+    try:
+        await until(lambda: store.is_readable)
+    finally:
+        watching.cancel()
+        await asyncio.gather(watching, return_exceptions=True)

@@ -211,7 +211,7 @@ class ObjectStore:
             await self.probe()
             await self.try_when_due()
             await asyncio.sleep(min(REPROBE_S, every_s))
-            if self.probe_fault is None and self._relatives is not None:
+            if self.probe_fault is None and self.is_readable:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._probe_now.wait(), max(0.0, every_s - REPROBE_S))
 
