@@ -47,7 +47,9 @@ from ringraft.client import Client, ClientError
 
 logger = logging.getLogger(__name__)
 
-SETTINGS = {"raft.snapshot_entries": "50", "raft.segment_bytes": "65536", "queue.backoff_cap_s": "1"}
+IDLE = {"http.idle_timeout_s": "30"}
+"""Idle connections close within ``LEAK_TIMEOUT_S``, so that only leaked ones stay."""
+SETTINGS = {"raft.snapshot_entries": "50", "raft.segment_bytes": "65536", "queue.backoff_cap_s": "1"} | IDLE
 """Small values, so that most faults hit during a snapshot, a compaction or a segment rollover, and expired items are
 retried quickly.
 """

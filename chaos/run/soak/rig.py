@@ -47,7 +47,7 @@ SETTINGS: Final = {
     "campaign.listed_files_max": LISTED_FILES, "campaign.training_window": WINDOW_ITEMS,
     "campaign.kept_states_per_doubling": 8, "backup.every_s": 1, "backup.keep": BACKUPS_KEPT,
     "raft.snapshot_entries": 100, "raft.segment_bytes": SEGMENT_BYTES, "events.ring_size": 64,
-    "queue.backoff_cap_s": 1, "notify.voter_down_s": 2, "notify.clear_s": 86_400,
+    "queue.backoff_cap_s": 1, "notify.voter_down_s": 2, "notify.clear_s": 86_400, "http.idle_timeout_s": 30,
     # A stall of this machine changes no leader, and neither its disk nor its made-up GPUs cause a notice.
     "raft.heartbeat_ms": 250, "raft.election_min_ms": 6000, "raft.election_max_ms": 8000,
     "data.spare_bytes": 0, "data.free_bytes_min": 0, "notify.idle_s": 86_400,
