@@ -60,7 +60,7 @@ RATE_MAX = 1.001
 RATE_MAX_CLOCKS = 2.2
 SERVE_S, DRAIN_S, SETTLE_S = 30.0, 120.0, 30.0
 LEAK_TIMEOUT_S = 45.0
-"""aiohttp closes a connection that has been idle for 15 s, but looks only every 15 s. So one can stay for 30 s."""
+"""Longer than a node keeps an idle connection in these runs."""
 FIRST_S = 30.0
 """The time allowed from start-up to the first successful write."""
 LIVELOCK_TERMS = 10

@@ -19,6 +19,7 @@ import aiohttp
 from yarl import URL
 
 from ringraft.base.credentials import CredentialError, parse_value
+from ringraft.client.connector import LifoConnector
 from ringraft.client.errors import OVERLOADED, ApiError, ClientError, Unreachable
 from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
@@ -415,7 +416,7 @@ class Client:
     def session(self) -> aiohttp.ClientSession:
         """The shared HTTP session, created on first use inside the running loop."""
         if self._session is None:
-            connector = self._connector or aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
+            connector = self._connector or LifoConnector(limit=CONNECTIONS_MAX)
             timeout = aiohttp.ClientTimeout(total=None)
             self._session = aiohttp.ClientSession(
                 connector=connector, connector_owner=self._connector is None, timeout=timeout

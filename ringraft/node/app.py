@@ -28,6 +28,7 @@ from ringraft.base.join_token import JoinTarget
 from ringraft.base.loops import Loops
 from ringraft.base.serving_clock import ServingClock
 from ringraft.client import Client
+from ringraft.client.connector import LifoConnector
 from ringraft.consensus.raft import RaftConsensus
 from ringraft.consensus.voters import LocalNode
 from ringraft.data.announcer import Announcer
@@ -431,7 +432,7 @@ class Node:
             with self._gc.restoring():
                 await self._open_log(directory)
         directory.save(self.identity)
-        connector = aiohttp.TCPConnector(
+        connector = LifoConnector(
             keepalive_timeout=KEEP_ALIVE_SHARE * settings.http.idle_timeout_s,
             limit=CONNECTIONS_MAX + settings.http.connections_max,
         )

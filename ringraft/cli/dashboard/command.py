@@ -12,6 +12,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, printed, render
 from ringraft.client.admin import Admin
+from ringraft.client.connector import LifoConnector
 from ringraft.client.nodes import Nodes
 
 if TYPE_CHECKING:
@@ -39,7 +40,6 @@ async def dashboard(target: Target, port: int, no_open: bool) -> None:
     import asyncio
     import signal
 
-    import aiohttp
     from aiohttp import web
 
     from ringraft.cli.dashboard.proxy import Proxy, open_session
@@ -49,7 +49,7 @@ async def dashboard(target: Target, port: int, no_open: bool) -> None:
     stopped = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
-    async with open_session(aiohttp.TCPConnector(ssl=tls or True)) as session:
+    async with open_session(LifoConnector(ssl=tls or True)) as session:
         proxy = Proxy(session, addresses, target.token)
         server = web.Server(proxy.serve, access_log=None, handler_cancellation=True)
         runner = web.ServerRunner(server, shutdown_timeout=CLOSE_S)
