@@ -12,7 +12,6 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, printed, render
 from ringraft.client.admin import Admin
-from ringraft.client.connector import LifoConnector
 from ringraft.client.nodes import Nodes
 
 if TYPE_CHECKING:
@@ -43,6 +42,7 @@ async def dashboard(target: Target, port: int, no_open: bool) -> None:
     from aiohttp import web
 
     from ringraft.cli.dashboard.proxy import Proxy, open_session
+    from ringraft.client.connector import LifoConnector
 
     user = await Admin(target.client).whoami()
     addresses, tls = await _addresses(target.client), target.client.tls()
