@@ -2,6 +2,7 @@
 
     python -m bench.fleet                           50 real workers with 8 slots and items of 30 s, for 200 s
     python -m bench.fleet --duration-s 600 --fault kill-leader
+    python -m bench.fleet --duration-s 600 --tuning-s 40 --hang-percent 1
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
     python -m bench.fleet --workers 2 --light 998 --item-s 300 --ramp-s 240
 
@@ -43,6 +44,7 @@ from ringraft.cli.demo.local_cluster import usable_cpus
 LIGHT_MAX: Final = 5000
 LIGHT_PER_PROCESS: Final = 1000
 ENROLLED_BY_DEFAULT: Final = 2048
+TUNING_S_MAX: Final = 3600
 WARM_UP_S_MAX: Final = 150.0
 READ_S: Final = 15.0
 READY_S = 120.0
@@ -75,7 +77,13 @@ class Run:
     async def measure(self) -> dict[str, Any]:
         options, cluster, folder = self._options, self._cluster, self._directory / game.NAME
         game.write(
-            folder, self._journal, item_s=options.item_s, model_bytes=1000 * options.model_kb, prints=options.prints
+            folder,
+            self._journal,
+            item_s=options.item_s,
+            model_bytes=1000 * options.model_kb,
+            prints=options.prints,
+            tuning_s=options.tuning_s,
+            hang_percent=options.hang_percent,
         )
         await cluster.wait_leader()
         for pid in cluster.pids():
@@ -200,13 +208,16 @@ class Run:
                 os.kill(process.pid, signal.SIGCONT)
 
     def _figures(self, meter: Meter, began_s: float, sent_bytes: int) -> dict[str, Any]:
-        """A program that was stopped before its end counts as idle time."""
+        """A program that hangs, or was stopped before its end, counts as idle time."""
         options, now_s = self._options, time.time()
         took_s, busy_s = now_s - began_s, 0.0
         ended: Counter[str] = Counter()
         stopped: Counter[str] = Counter()
+        hung: list[game.Program] = []
         for program in game.read_journal(self._journal):
-            if program.ended_s is None and program.due_s + LATE_S < now_s:
+            if program.stage == game.HUNG:
+                hung.append(program)
+            elif program.ended_s is None and program.due_s + LATE_S < now_s:
                 stopped[program.stage] += 1
             elif (end_s := program.ended_s or now_s) > began_s:
                 busy_s += end_s - max(program.began_s, began_s)
@@ -217,6 +228,9 @@ class Run:
             "items_per_s": round(ended.total() / took_s, 1),
             "ended_programs": dict(ended),
             "stopped_programs": dict(stopped),
+            "hung_programs": len(hung),
+            "still_hung_programs": sum(one.ended_s is None for one in hung),
+            "longest_hang_s": round(max(((one.ended_s or now_s) - one.began_s for one in hung), default=0)),
             "requests_per_item": round(meter.requests.total() / items, 2),
             "by_route": {route: round(count / items, 3) for route, count in meter.requests.most_common()},
             "refused_requests": meter.refused,
@@ -288,6 +302,10 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--model-kb", type=int, default=20, help="the size of a model")
     parser.add_argument("--prints", action="store_true", help="the programs print a line each second")
+    parser.add_argument(
+        "--tuning-s", type=float, default=0, help="a real worker's programs take this much longer until one has ended"
+    )
+    parser.add_argument("--hang-percent", type=int, default=0, help="of the real workers' programs never end")
     parser.add_argument("--bucket", action="store_true", help="keep the files in SeaweedFS")
     parser.add_argument("--fault", choices=FAULTS, help="at half time: " + "; or ".join(FAULTS.values()))
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the voters")
@@ -301,8 +319,9 @@ def parse_options() -> argparse.Namespace:
     for name in ("workers", "slots", "item_s", "duration_s", "model_kb"):
         if not getattr(options, name) > 0:
             parser.error(f"--{name.replace('_', '-')} is {getattr(options, name)}, and must be above 0")
-    if not 0 <= options.light <= LIGHT_MAX:
-        parser.error(f"--light is {options.light}, and must be from 0 to {LIGHT_MAX}")
+    for name, most in (("light", LIGHT_MAX), ("tuning_s", TUNING_S_MAX), ("hang_percent", 100)):
+        if not 0 <= getattr(options, name) <= most:
+            parser.error(f"--{name.replace('_', '-')} is {getattr(options, name)}, and must be from 0 to {most}")
     for assignment in options.set:
         if "=" not in assignment:
             parser.error(f"--set {assignment} has no value; write KEY=VALUE")
@@ -326,6 +345,8 @@ def show(found: dict[str, Any], options: argparse.Namespace) -> None:
         "items": f"{found['items_per_s']} a second, of {options.item_s:g} s each",
         "ended programs": programs(found["ended_programs"]),
         "stopped programs": programs(found["stopped_programs"]),
+        "hung programs": f"{found['hung_programs']}, for up to {found['longest_hang_s']} s; "
+        f"{found['still_hung_programs']} still hang",
         "games": f"{found['used_games']} trained on, {found['unused_games']} skipped; the rest await a training",
         "for each item": f"{found['requests_per_item']} requests, {found['kb_per_item']} kB; --json has the routes",
         "refused requests": found["refused_requests"],

@@ -12,6 +12,8 @@ GAMES_PER_ITEM: Final = 20
 """A loop's default. Self-play and matches of another size take proportionally longer."""
 SPREAD_PERCENT: Final = 40
 GAMES_BYTES: Final = 20_000
+HUNG: Final = "hung"
+"""In the journal, the stage of a program that hangs. It notes its end when it is stopped."""
 
 SCRIPT: Final = f"""\
 stage=$1 games=$2 out=$3
@@ -21,11 +23,21 @@ for input; do [ ! -f "$input" ] || : < "$input"; done
 percent=$((100 - {SPREAD_PERCENT} + RANDOM % (2 * {SPREAD_PERCENT} + 1)))
 ms=$((ITEM_MS * games * percent / (100 * {GAMES_PER_ITEM})))
 name=$$-$EPOCHREALTIME
+if ((RANDOM % 100 < HANG_PERCENT)); then
+    echo "$name {HUNG} $EPOCHREALTIME 0" >> "$JOURNAL"
+    trap 'echo "$name $EPOCHREALTIME" >> "$JOURNAL"; exit 1' TERM
+    sleep 1d & wait
+fi
+# The workers' data directories are beside the journal.
+below=${{out#"${{JOURNAL%/*}}"/}}
+tuned=$JOURNAL.tuned.${{below%%/*}}
+[ -e "$tuned" ] || ms=$((ms + TUNING_MS))
 echo "$name $stage $EPOCHREALTIME $ms" >> "$JOURNAL"
 if [ "$PRINTS" = True ]; then
     for ((; ms > 1000; ms -= 1000)); do echo "$ms ms are left"; sleep 1; done
 fi
 sleep "$ms"e-3
+: > "$tuned"
 case $stage in
 selfplay) printf '%-{GAMES_BYTES}s' "$name" > "$out/games" ;;
 train) printf "%-${{MODEL_BYTES}}s" "$name" > "$out/model" ;;
@@ -42,12 +54,21 @@ ARGUMENTS: Final = {
 }
 
 
-def write(directory: Path, journal: Path, *, item_s: float, model_bytes: int, prints: bool) -> None:
+def write(
+    directory: Path, journal: Path, *, item_s: float, model_bytes: int, prints: bool, tuning_s: float, hang_percent: int
+) -> None:
     """Create the game's directory. A candidate wins three games of four."""
     directory.mkdir()
     journal.touch()
     (directory / "stage.sh").write_text(SCRIPT)
-    variables = {"JOURNAL": journal, "ITEM_MS": round(1000 * item_s), "MODEL_BYTES": model_bytes, "PRINTS": prints}
+    variables = {
+        "JOURNAL": journal,
+        "ITEM_MS": round(1000 * item_s),
+        "MODEL_BYTES": model_bytes,
+        "PRINTS": prints,
+        "TUNING_MS": round(1000 * tuning_s),
+        "HANG_PERCENT": hang_percent,
+    }
     environment = {"LC_ALL": "C"} | {name: str(value) for name, value in variables.items()}
     stages = {stage: {"command": ["bash", "stage.sh", stage, *words]} for stage, words in ARGUMENTS.items()}
     (directory / "game.yaml").write_text(json.dumps({"name": NAME, "env": environment, **stages}))
