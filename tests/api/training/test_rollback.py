@@ -296,6 +296,8 @@ async def test_a_rollback_to_the_newest_generation_stops_the_training_in_flight(
     report_late = await run.late_report(2, "training")
     done = await run.post("/models/toy/rollback", to=2)
     assert (done["status"], done["cancelled"], done["abandoned"]) == ("rolled_back", {"training": 1}, [])
+    errors = [item.error for item in run.tables.items.values() if item.error]
+    assert errors == [f"{KEY} was rolled back to generation 2"]
     await report_late()
     assert (await run.get("/datasets/toy"))["state"]["files"] == [run.model(2)]
     assert await run.until_after(3, "training") and run.tables.generations[KEY, 3].parent == 2

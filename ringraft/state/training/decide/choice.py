@@ -60,14 +60,14 @@ def promoted_by_user(
 
 
 class Choice:
-    """Collects the changes to the loops and items of a key whose best model a user sets."""
+    """Collects the changes to the loops and items of a key whose best model a user or a rollback sets."""
 
-    def __init__(self, tables: TrainingTables, key: str, model: bytes, at: EntryContext) -> None:
+    def __init__(self, tables: TrainingTables, key: str, model: bytes, at: EntryContext, reason: str = "") -> None:
         self._tables = tables
         self._key = key
         self._model = model
         self._at = at
-        self._reason = f"a user has set the best model of {key}"
+        self._reason = reason or f"a user has set the best model of {key}"
         self.items: dict[str, Item | None] = {}
         self.events: list[PendingEvent] = []
         self.records: dict[RecordId, Any] = {}

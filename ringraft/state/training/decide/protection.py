@@ -77,7 +77,7 @@ def recover_loop(tables: TrainingTables, op: ops.RecoverLoop, at: EntryContext) 
             return trial
     loop = LoopChanges(tables, at, replace(record, recovery=op.recovery))
     loop.raise_revision()
-    choice = Choice(tables, record.key, b"", at)
+    choice = Choice(tables, record.key, b"", at, rollback.why_cancelled(op.rollback))
     choice.stop_playing(lambda item, model: op.exclusion is not None)
     decision = loop.answer("recovered", generation=op.rollback.to, restored=op.restored)
     decision.items, decision.events = choice.items, choice.events

@@ -49,6 +49,10 @@ WHY = "abandoned by a rollback"
 Records = dict[RecordId, Any]
 
 
+def why_cancelled(op: ops.RollBack) -> str:
+    return f"{op.key} was rolled back to generation {op.to}"
+
+
 @decides(ops.RollBack)
 def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Decision | Rejected:
     target = generations.to_go_on_from(tables, op.key, op.to)
@@ -67,7 +71,8 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     records, promotion = with_rules(tables, op.key, rules), promote_in(tables, op.key, chosen.model, "", at)
     if isinstance(records, Rejected) or isinstance(promotion, Rejected):
         return records if isinstance(records, Rejected) else promotion
-    dataset, choice = tables.datasets.get(op.key), Choice(tables, op.key, chosen.model, at)
+    dataset = tables.datasets.get(op.key)
+    choice = Choice(tables, op.key, chosen.model, at, why_cancelled(op) if tables.version >= EXACT_SINCE else "")
     has_other_state = (dataset.state if dataset else ()) != target.state
     is_changed = bool(records or promotion.records or has_other_state or left != op.to)
     choice.stop_judging(is_rollback=True)
