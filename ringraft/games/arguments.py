@@ -60,7 +60,7 @@ MODEL_FIELDS: Final = ("model", "candidate", "opponent", "opponents", "agents", 
 GAMES_PER_ITEM: Final = 20
 GAMES_PER_ROUND: Final = 40
 DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
-"""The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
+"""The range of the default limit of games against one opponent."""
 ELO0, ELO1 = 0.0, 50.0
 ALPHA, BETA = 0.05, 0.05
 RATING_SHARE: Final = 0.2
@@ -68,7 +68,7 @@ RATING_SHARE: Final = 0.2
 
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(
-        Integer(1, GAMES_MAX),
+        Integer(1, DEFAULT_GAMES_MAX),
         "The most games against one opponent. "
         f"Default: as many as `alpha` and `beta` need, from {DEFAULT_GAMES_MIN} to {DEFAULT_GAMES_MAX:,}.",
     ),

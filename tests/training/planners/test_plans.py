@@ -228,6 +228,8 @@ def test_a_gauntlet_of_repeated_games_ends_undecided_with_a_warning() -> None:
 @pytest.mark.parametrize(("body", "limit"), [({}, 1300), ({"elo0": -150, "elo1": 200}, 400), ({"elo1": 1e-9}, 10_000)])
 def test_the_default_limit_of_games_follows_from_the_test(body: dict[str, Any], limit: int) -> None:
     assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).judge.gate.games == limit
+    stated = {"board_type": "hex5", "candidate": MODEL, "num_games": limit}
+    assert gauntlet.Gauntlet.of(stated).judge.gate.games == limit
 
 
 def test_no_game_is_played_twice() -> None:
