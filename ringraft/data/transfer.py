@@ -62,6 +62,9 @@ REPLICATE_TIMEOUT_S: Final = 60.0
 REPLICATED_BYTES_PER_REQUEST: Final = 16 << 20
 """A voter is asked once more for each of these, so voters may copy as slowly as 0.4 MB/s."""
 
+STORE_LABEL: Final = "(store)"
+"""Stands for the object store where a response names the node that served a file."""
+
 SIZE_DIGITS_MAX: Final = 15
 ANSWER_BYTES_MAX: Final = 65_536
 ANSWER_SHOWN_MAX: Final = 200
@@ -90,6 +93,8 @@ class Piece:
     file_bytes: int
     name: FileName | None
     peer: Peer
+    is_from_store: bool = False
+    """The peer has no copy, and has passed on that of the object store."""
 
 
 @dataclass(slots=True)
@@ -285,7 +290,9 @@ class Transfers:
         async def ask(peer: Peer) -> None:
             with contextlib.suppress(*FAULTS):
                 async with asyncio.timeout(LOCATE_S):
-                    sizes[peer.label] = (await self._piece(peer, sha256, 0, 1)).file_bytes
+                    piece = await self._piece(peer, sha256, 0, 1)
+                if not piece.is_from_store:
+                    sizes[peer.label] = piece.file_bytes
 
         await asyncio.gather(*(ask(peer) for peer in self._nodes() if peer.node_id and peer.node_id not in skip))
         return sizes
@@ -424,8 +431,9 @@ class Transfers:
         ):
             content_range = answer.headers.get("Content-Range", "")
             name = FileName.parse(answer.headers.get(HEADER))
+            is_from_store = answer.headers.get("X-Ringraft-Served-By") == STORE_LABEL
             if answer.status == 416 and content_range == "bytes */0":
-                return Piece(b"", 0, name, peer)
+                return Piece(b"", 0, name, peer, is_from_store)
             size = content_range.rpartition("/")[2]
             if answer.status != 206 or not (size.isascii() and size.isdigit() and len(size) <= SIZE_DIGITS_MAX):
                 raise Refused(f"the peer answered HTTP {answer.status} with the Content-Range {content_range!r}")
@@ -439,7 +447,7 @@ class Transfers:
         if len(piece) != min(length, int(size) - offset):
             # Short pieces are refused, or a peer that sends single bytes would never time out.
             raise Refused(f"the peer sent only {len(piece)} bytes at offset {offset} of a file of {size} bytes")
-        return Piece(piece, int(size), name, peer)
+        return Piece(piece, int(size), name, peer, is_from_store)
 
     async def _upload_pieces(self, peer: Peer, sha256: str, wishes: Wishes, investment: Investment) -> None:
         name, file = await self.files.open_with_name(sha256)

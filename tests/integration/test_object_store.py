@@ -177,7 +177,8 @@ def test_files_go_between_users_workers_and_the_store_without_touching_a_voter(s
     assert stored.stored(artifacts["model.pt"]) == data + b"trained\n"
     saw = stored.fetch(artifacts["saw.txt"]).read_text()
     assert saw.endswith("a net.bin\n") and object_store.SECRET_KEY not in saw
-    eventually(lambda: stored.get("n2", f"/data/where/{hashed(data)}").body.get("is_in_store"))
+    eventually(lambda: stored.store()["files"])
+    assert stored.get("n2", f"/data/where/{hashed(data)}").ok()["is_in_store"]
     stored.post("n1", "/sync/plan", {}).ok()
     assert stored.get("n1", "/sync/status").ok()["lacking"] == 0
     assert set(stored.on_voters()) <= on_voters
@@ -291,6 +292,7 @@ def test_a_damaged_object_is_refused_shown_and_replaced_by_the_next_upload(store
     assert "object store is damaged" in stored.cli("data", "get", sha256, "--to", stored.directory / "bad", code=1)
     assert not (stored.directory / "bad").exists()
     eventually(lambda: sha256 in (stored.store()["fault"] or ""))
+    stored.get("n1", f"/data/where/{sha256}").refused(404, "not_found")
     stored.put("net.bin", data)
     assert stored.fetch(sha256).read_bytes() == data
     assert stored.store()["fault"] is None
@@ -549,6 +551,14 @@ async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_
     await one.round()
     assert (await one.keys("files"), await one.keys("incoming")) == ([stranger], [])
     assert len(await one.keys("backups")) == 4
+
+
+async def test_a_new_leader_locates_a_stored_file_before_it_has_listed_the_store(leader):
+    one = await leader()
+    sha256 = await one.put(noise(1000))
+    await one.store.drop_indexes()
+    found = await one.client.get(f"/data/where/{sha256}")
+    assert (found["is_in_store"], found["size_bytes"], found["nodes"]) == (True, 1000, [])
 
 
 async def restorable(one, directory):

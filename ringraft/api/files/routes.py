@@ -29,7 +29,7 @@ from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
-from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, Piece, TransferFailed
+from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, STORE_LABEL, Piece, TransferFailed
 from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded
 from ringraft.responses.parts import Page
 from ringraft.state.commands import Op, PinFile, UnpinFile
@@ -48,8 +48,6 @@ REPLICATE_AT_ONCE_S = 3.0
 """The same for an upload that asks for replication. Its sender then sends a replication request."""
 SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
-STORE_LABEL = "(store)"
-"""Stands for the object store where a response names the node that served a file."""
 
 Read = Callable[[int, int], Awaitable[Piece]]
 """Reads a piece of a file, given its offset and length."""

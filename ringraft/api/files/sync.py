@@ -12,8 +12,11 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
 from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_ANNOUNCED_MAX
+from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import plan_view
 from ringraft.data.store import NoSuchFile
+from ringraft.data.transfer import SEARCH_S
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.problems.problem import ERROR, FILE_KINDS
 from ringraft.responses.files import Announced, FileProblem, SyncPlan, SyncStatus, Whereabouts
@@ -85,7 +88,7 @@ async def where(call: Call) -> Whereabouts:
     size_bytes, announced = leader_replicator(call).catalog.holders(sha256) or (0, frozenset[str]())
     sizes = dict.fromkeys(announced, size_bytes)
     store = call.node.objects
-    stored_bytes = None if store is None else store.size(sha256)
+    stored_bytes = None if store is None else await _stored_bytes(store, sha256)
     if stored_bytes is None and len(sizes) < call.node.settings.data.copies:
         # A node announces a new file only in its next round.
         with suppress(NoSuchFile, OSError):
@@ -100,6 +103,16 @@ async def where(call: Call) -> Whereabouts:
         "is_in_store": stored_bytes is not None,
         "is_pinned": bytes.fromhex(sha256) in call.node.replica.machine.tables.pins,
     }
+
+
+async def _stored_bytes(store: ObjectStore, sha256: str) -> int | None:
+    """The size of a stored file. A new leader asks the store, because it has not listed it yet."""
+    if not store.is_listed and sha256 not in store.damaged:
+        with suppress(StoreFault):
+            async with store.bucket.within(SEARCH_S):
+                file = await store.locate(sha256)
+            return None if file is None else file.size_bytes
+    return store.size(sha256)
 
 
 async def preview(call: Call) -> SyncPlan:
