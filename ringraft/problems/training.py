@@ -10,9 +10,9 @@ from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR, default_size, key_of, listed, source_of, window_of
+from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.datasets import default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
-from ringraft.state.training.games import game_name
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.loops import run_or_id
 
@@ -57,7 +57,7 @@ class Training:
     @property
     def version(self) -> int:
         """The current version of its game; 0 unless that is registered."""
-        game = self.tables.games.get(game_name(self.key.partition(SEPARATOR)[0]))
+        game = game_of_variant(self.tables, self.key)
         return 0 if game is None else game.version
 
     @property

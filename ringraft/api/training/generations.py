@@ -24,10 +24,11 @@ from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, games_of
+from ringraft.state.training.boards import registered_name
+from ringraft.state.training.datasets import games_of
 from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
-from ringraft.state.training.games import game_name, versions_of
+from ringraft.state.training.games import versions_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.training.history.generations import generation_view, rollback_line
 
@@ -114,7 +115,7 @@ async def with_games(
 
 async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:
     """Name the games of code that was taken back. With a gate, the last good model plays those of a bad version."""
-    versions = [one.version for one in versions_of(tables, game_name(target.key.partition(SEPARATOR)[0]))]
+    versions = [one.version for one in versions_of(tables, registered_name(tables, target.key))]
     newest = generations.generation(tables, target.key, generations.newest(tables, target.key)) or target
     withdrawn = [
         one

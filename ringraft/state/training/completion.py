@@ -19,12 +19,13 @@ from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.questions import SequelChanges
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import loops
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of
 from ringraft.state.training.decide import generation, health, play
 from ringraft.state.training.decide.dataset import with_played, with_trainer_state
 from ringraft.state.training.decide.file import TRAINING, model_of, with_directory_model, with_model
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE, promoted, with_games
-from ringraft.state.training.games import GAMES_SINCE, game_name, has_own_executor
+from ringraft.state.training.games import GAMES_SINCE, has_own_executor
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY, RATING_GAMES_SINCE, evaluation_config
 
@@ -119,7 +120,7 @@ def _evaluation_plan(tables: TrainingTables, item: Item, model: bytes) -> NewIte
         config["played"] = tally.taken  # The number of rating games is a share of all games, and so of these.
     if item.spec.new.experiment:
         config["name"] = item.spec.new.experiment
-    game = tables.games.get(game_name(class_key))
+    game = game_of_variant(tables, class_key)
     if game is not None:
         config |= {"source": "bundle", "baselines": list(game.agents)}
     elif item.spec.new.game is not None:

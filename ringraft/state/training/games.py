@@ -17,6 +17,8 @@ from ringraft.state.matching import unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.queue.records import Item, NodeRecord, ShapeKey, StateKey, needs_code, overlap, state_needed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAMES_RELEASES, offer_of
+from ringraft.state.training.boards import game_name as game_name
+from ringraft.state.training.boards import game_named, game_of_variant, registered_name
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.records import GameRecord, Offers, TrainingTables
@@ -27,6 +29,8 @@ STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cm
 """The work types that a game's bundle runs."""
 RELEASES_WITHOUT_LOOP_SECTION = ("0.1.", "0.2.", "0.3.", "0.4.")
 """Their workers refuse a game.yaml that has ``loop``."""
+RELEASES_WITHOUT_BOARDS = (*RELEASES_WITHOUT_LOOP_SECTION, "0.5.")
+"""Their workers refuse a game.yaml that has ``boards``."""
 OPEN_SPIEL = "open_spiel/"
 TRAINING = "training"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
@@ -47,14 +51,9 @@ def registered_offer(tables: TrainingTables, node: NodeRecord) -> bytes:
     return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 
 
-def game_name(class_key: str) -> str:
-    """The game of a variant: ``nim`` for ``nim_2p``."""
-    return class_key.rpartition("_")[0]
-
-
 def game_of(tables: TrainingTables, work_type: str, class_key: str) -> GameRecord | None:
     """The registered game whose code runs items of this work type and variant, or None."""
-    return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
+    return game_of_variant(tables, class_key) if tables.games and work_type in STAGE_TYPES else None
 
 
 def versions_of(tables: TrainingTables, name: str) -> tuple[GameRecord, ...]:
@@ -65,14 +64,13 @@ def versions_of(tables: TrainingTables, name: str) -> tuple[GameRecord, ...]:
 
 def loops_of(tables: TrainingTables, name: str) -> list[str]:
     """The ids of a game's unfinished loops, which follow its current version."""
-    return sorted(
-        one.loop_id for one in tables.loops.values() if not one.has_ended and game_name(one.class_key) == name
-    )
+    unfinished = (loop for loop in tables.loops.values() if not loop.has_ended)
+    return sorted(loop.loop_id for loop in unfinished if registered_name(tables, loop.class_key) == name)
 
 
 def anchor_of(tables: TrainingTables, class_key: str) -> str | None:
     """The agent whose fixed rating anchors the Elo scale of a registered game."""
-    game = tables.games.get(game_name(class_key))
+    game = game_of_variant(tables, class_key)
     return None if game is None else game.agents[0]
 
 
@@ -100,15 +98,16 @@ def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str 
 def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     """Whether a node (lower-case id) runs a release that lacks something that the item's game uses."""
     node = tables.nodes.get(node_id)
-    if node is None or not node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION):
+    if node is None or not node.version.startswith(RELEASES_WITHOUT_BOARDS):
         return False
     work_type, name = shape.work_type, game_name(shape.variant)
     own_games = offer_of(node.games).names(work_type)
     if work_type != "plan" and (work_type not in STAGE_TYPES or own_games is None or name in own_games):
         return False  # A declared executor does not read the game.
-    game = tables.games.get(name)
-    if game is not None and game.has_loop_section and work_type != "plan":
-        return True
+    game = game_named(tables, name)
+    if game is not None and work_type != "plan":
+        if game.boards or (game.has_loop_section and node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION)):
+            return True
     if not node.version.startswith(UNNAMED_GAMES_RELEASES):
         return False
     is_new = game is not None and (game.has_state or game.has_new_fields or game.has_directory_models)

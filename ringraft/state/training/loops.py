@@ -13,6 +13,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals, excluded_games, games_of
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
@@ -138,7 +139,7 @@ def version_of(item: Item) -> int:
 
 def game_version(tables: TrainingTables, loop: LoopRecord) -> int:
     """Return the current version of a loop's registered game, or 0."""
-    game = tables.games.get(loop.class_key.rpartition("_")[0])
+    game = game_of_variant(tables, loop.class_key)
     return 0 if game is None else game.version
 
 

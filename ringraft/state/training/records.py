@@ -616,6 +616,8 @@ class GameRecord(Stored):
     restored_wall_ms: Annotated[int | None, Since(8)] = None
     """When an earlier version was last restored. The items that loops and campaigns had then follow the game."""
     has_loop_section: Annotated[bool, Since(9)] = False
+    boards: Annotated[tuple[str, ...], Since(10)] = ()
+    """The names of its boards. The first is the default."""
 
 
 @stored("game_history", key=lambda one: one.name, since=8)

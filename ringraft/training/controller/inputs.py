@@ -10,8 +10,8 @@ from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
 from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops, protection
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
-from ringraft.state.training.games import game_name
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.history.leaderboard import workers_view
@@ -91,7 +91,7 @@ def _has_gate(tables: Tables, config: dict[str, Any], variant: str) -> bool:
     game = catalog.of_plan(config)
     if game.source != catalog.BUNDLE:
         return game.gate
-    registered = tables.games.get(game_name(variant))
+    registered = game_of_variant(tables, variant)
     if registered is None:
         raise ArgumentError(GAME_REMOVED.format(game.name))
     return bool(unpacked_map(registered.description).get("gate", True))

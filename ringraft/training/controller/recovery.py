@@ -15,12 +15,12 @@ from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChange, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations, loops, protection
+from ringraft.state.training.boards import game_of_variant, registered_name
 from ringraft.state.training.changes import PARAMS_PREFIX, Difference
 from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
-from ringraft.state.training.games import game_name
 from ringraft.training.controller.orders import order_of
 from ringraft.training.planners.loop import Loop, changed
 from ringraft.worker.task import ArgumentError
@@ -45,7 +45,9 @@ def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop 
         loop.loop_id,
         loops.revision_of(tables, loop.key, loop),
         RollBack(loop.key, number, by=by, best=_best_at(tables, target)),
-        code=None if versions is None else RestoreGame(game_name(loop.class_key), target.game_version, by),
+        code=None
+        if versions is None
+        else RestoreGame(registered_name(tables, loop.key), target.game_version, by),
         settings=change,
         exclusion=_exclusion(tables, loop, target, by) if plays_otherwise else None,
         resume=None if loop.state == ACTIVE else ControlLoop(loop.loop_id, "resume", by),
@@ -137,7 +139,7 @@ def _as_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
 def _reaches_self_play(tables: Tables, loop: LoopRecord, difference: Difference) -> bool:
     if not difference.name.startswith(PARAMS_PREFIX):
         return difference.name == "simulations"
-    game = tables.games.get(game_name(loop.class_key))
+    game = game_of_variant(tables, loop.class_key)
     used = None if game is None else unpacked_map(game.description).get("play_params")
     return used is None or difference.name.removeprefix(PARAMS_PREFIX) in used
 

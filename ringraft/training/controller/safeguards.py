@@ -11,8 +11,9 @@ from ringraft.state.model import Rejected
 from ringraft.state.records import ACTIVE, Check, LoopRecord, Recovery, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops, protection
+from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.games import game_name, loops_of
+from ringraft.state.training.games import loops_of
 from ringraft.training.controller import recovery
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.verdict import RECENT_MIN
@@ -81,10 +82,10 @@ def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) ->
 
 def _others_with_code(tables: Tables, loop: LoopRecord) -> list[str]:
     """Return the game's other unfinished runs. A game has one current version for all of them."""
-    name = game_name(loop.class_key)
+    name = registered_name(tables, loop.class_key)
     keys = {tables.loops[other].key for other in loops_of(tables, name)}
     for campaign in tables.campaigns.values():
-        if not campaign.has_ended and game_name(campaign.order.class_key) == name:
+        if not campaign.has_ended and registered_name(tables, campaign.order.class_key) == name:
             keys.add(key_of(campaign.order))
     return sorted(keys - {loop.key})
 

@@ -8,8 +8,9 @@ from ringraft.responses.parts import RunChange
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
+from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.decide.change import newest_loop
-from ringraft.state.training.games import game_name, versions_of
+from ringraft.state.training.games import versions_of
 from ringraft.state.training.protection import STEERING
 from ringraft.state.view import rfc3339
 
@@ -47,7 +48,9 @@ def settings_at(tables: Tables, key: str, number: int) -> dict[str, Any]:
     if generation is None or loop is None or not generation.work_id:
         return {}
     settings = changes.settings_before(loop, changes.changes_after(tables, generation))
-    for game in versions_of(tables, game_name(loop.class_key)):
+    for game in versions_of(tables, registered_name(tables, loop.class_key)):
         if game.version == generation.game_version:
-            settings = changes.named_params(unpacked_map(game.description).get("params")) | settings
+            described = unpacked_map(game.description)
+            of_board = described.get("boards", {}).get(board_of(tables, key))
+            settings = changes.named_params(described.get("params")) | changes.named_params(of_board) | settings
     return dict(sorted(settings.items()))

@@ -1,6 +1,7 @@
 """Starts one training from another: a fork of a generation, or a trainer on the other's games.
 
 A fork copies the parent's newest pages, which name the files, so nothing that happens to the parent later changes it.
+A fork to another variant of a game with boards gets only the model and the trainer's state.
 A training with ``games_from`` has no pages. It reads the other's until it takes over, and then copies them likewise.
 """
 
@@ -16,6 +17,7 @@ from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import datasets, generations
+from ringraft.state.training.boards import share_boards
 from ringraft.state.training.datasets import SEPARATOR, WINDOW_FILES_MAX, Totals, games_of, key_of, trainers_on
 from ringraft.state.training.decide.dataset import DATASETS_MAX, with_state
 from ringraft.state.training.decide.exclusion import with_rules
@@ -83,7 +85,7 @@ def _fork_fault(tables: TrainingTables, op: ops.Fork) -> Rejected | None:
     fix = "give the fork a new name, as GAME:NAME"
     if key == op.parent:
         return Rejected("conflict", f"{key} cannot fork from itself: {fix}, or go back with 'ringraft model rollback'")
-    if not _is_same_variant(key, op.parent):
+    if not _is_same_variant(key, op.parent) and not share_boards(tables, key, op.parent):
         return Rejected("conflict", f"{op.parent} is of another game or variant than {key}: start one of its own")
     if key in tables.lineages or key in tables.ancestries or (best is not None and best.promotions):
         return Rejected("conflict", f"{key} already has models: {fix}, or leave out from= to continue it")
@@ -106,12 +108,18 @@ def _user_of(tables: TrainingTables, key: str, loop_id: str) -> str | None:
 
 
 def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: EntryContext) -> Records | Rejected:
-    """A new dataset with the games up to the end of a generation's window. It lists none if they are gone."""
+    """A new dataset with the games up to the end of a generation's window.
+
+    It lists none if they are gone, or were played in another variant.
+    """
     if key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return FULL
     source, own = games_of(tables, found.key), DatasetRecord(key, at.index)
+    is_other_variant = not _is_same_variant(key, found.key)
+    if is_other_variant and not found.state:
+        return {("dataset", key): own}
     last = next(datasets.pages_of(tables, source, found.position - 1, found.position), None)
-    is_listed = last is not None and found.position <= source.totals[0]
+    is_listed = last is not None and found.position <= source.totals[0] and not is_other_variant
     if not is_listed or (found.span is not None and found.span[0] != source.born):
         if found.span is None or not found.position:
             return {("dataset", key): own}

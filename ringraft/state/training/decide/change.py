@@ -12,9 +12,10 @@ from ringraft.state.cluster.decide import audit
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.training import generations
+from ringraft.state.training.boards import game_of_variant, registered_name
 from ringraft.state.training.changes import CHANGES_SINCE, Difference, changes_of, given_settings, named_params, text_of
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.games import TRAINING, game_name
+from ringraft.state.training.games import TRAINING
 from ringraft.state.training.records import LoopRecord, RunChange, RunChangesRecord, TrainingTables
 from ringraft.state.training.trainers import in_flight
 
@@ -31,7 +32,7 @@ Records = dict[RecordId, Any]
 
 def differences(tables: TrainingTables, loop: LoopRecord, new: Mapping[str, Any]) -> list[Difference]:
     """Compare a loop's ``given_settings`` with ``new`` ones. A parameter that is not given has the game's default."""
-    game = tables.games.get(game_name(loop.class_key))
+    game = game_of_variant(tables, loop.class_key)
     defaults = named_params(game and unpacked_map(game.description).get("params"))
     old = given_settings(loop)
     found = (
@@ -73,9 +74,9 @@ def with_version(tables: TrainingTables, name: str, version: int, by: str, at: E
     known = tables.games.get(name)
     if tables.version < CHANGES_SINCE or known is None:
         return {}
-    keys = {loop.key for loop in tables.loops.values() if game_name(loop.class_key) == name}
+    keys = {loop.key for loop in tables.loops.values() if registered_name(tables, loop.class_key) == name}
     for campaign in tables.campaigns.values():
-        if campaign.order.work_type == TRAINING and game_name(campaign.order.class_key) == name:
+        if campaign.order.work_type == TRAINING and registered_name(tables, campaign.order.class_key) == name:
             keys.add(key_of(campaign.order))
     change = RunChange(at.wall_ms, by, "", msgpack.packb([]), (known.version, version))
     return _recorded(tables, sorted(keys)[:RUNS_MAX], change)

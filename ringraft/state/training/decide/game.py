@@ -14,8 +14,9 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import FaultRecord
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.training import commands as ops
+from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.decide.change import with_version
-from ringraft.state.training.games import STAGE_TYPES, game_name, game_of, loops_of, versions_of
+from ringraft.state.training.games import STAGE_TYPES, game_of, loops_of, versions_of
 from ringraft.state.training.records import GameHistoryRecord, GameRecord, TrainingTables
 
 GAMES_MAX = 256
@@ -36,10 +37,16 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if known is None and len(tables.games) >= GAMES_MAX:
         return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
+    if (in_use := _lost_board(tables, op.name, op.boards)) is not None:
+        return in_use
     version = _newest(tables, op.name) + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
     record = replace(
-        record, has_state=op.has_state, has_new_fields=op.has_new_fields, has_loop_section=op.has_loop_section
+        record,
+        has_state=op.has_state,
+        has_new_fields=op.has_new_fields,
+        has_loop_section=op.has_loop_section,
+        boards=op.boards,
     )
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
@@ -48,6 +55,21 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         records={**_as_current(tables, record, at), **faults, **with_version(tables, op.name, version, op.by, at)},
         key_lifetime=key_lifetime(tables, at),
     )
+
+
+def _lost_board(tables: TrainingTables, name: str, boards: tuple[str, ...]) -> Rejected | None:
+    """Refuse a version with only these boards while a loop, a campaign or a schedule plays on another one."""
+    users = [(loop.loop_id, loop.class_key) for loop in tables.loops.values() if not loop.has_ended]
+    for campaign in tables.campaigns.values():
+        if not campaign.has_ended and not campaign.order.loop:
+            users.append((campaign.campaign_id, campaign.order.class_key))
+    users += [(schedule.schedule_id, schedule.order.item.class_key) for schedule in tables.schedules.values()]
+    for user, variant in sorted(users):
+        board = board_of(tables, variant)
+        if board and board not in boards and registered_name(tables, variant) == name:
+            lack = f"this version of {name} has no board {board}, on which {user} plays"
+            return Rejected("conflict", f"{lack}; end that first, or keep the board")
+    return None
 
 
 def _newest(tables: TrainingTables, name: str) -> int:
@@ -79,6 +101,8 @@ def restoring(tables: TrainingTables, op: ops.RestoreGame) -> GameRestored | Rej
         why = "was never added" if not 0 < op.version <= _newest(tables, op.name) else "is no longer kept"
         known = ", ".join(map(str, sorted(versions)))
         return Rejected("not_found", f"version {op.version} of {op.name} {why}: choose one of {known}")
+    if (in_use := _lost_board(tables, op.name, versions[op.version].boards)) is not None:
+        return in_use
     replaced = tables.games[op.name].version
     return {
         "status": "current" if replaced == op.version else "restored",
@@ -167,7 +191,7 @@ def after_new_version(
     tables: TrainingTables, name: str
 ) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
     """Clear a game's failure counts and quarantines when another version becomes the current one."""
-    keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and game_name(key[1]) == name)
+    keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and registered_name(tables, key[1]) == name)
     held = (key for key in keys if is_quarantined(tables, key))
     events: list[PendingEvent] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]
     return {("fault", key): None for key in keys}, events

@@ -13,9 +13,10 @@ from ringraft.state.queue.decision import Decision, EntryContext, RecordId, deci
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR, Totals, key_of
 from ringraft.state.training.decide import play
-from ringraft.state.training.games import TRAINING, game_name
+from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.state.training.records import AncestryRecord, DatasetRecord, GenerationRecord, Mixing, TrainingTables
 from ringraft.state.training.trainers import MIXING_SHOWN_MS, trainer_of, trainers_of
@@ -247,7 +248,7 @@ def recall(tables: TrainingTables, op: ops.RecallGenerations, at: EntryContext) 
     ledger, answer = Ledger(tables, op.key), Done({"status": "recalled"})
     if not ledger.ancestry.awaits_recall:
         return Decision(answer)
-    game = tables.games.get(game_name(op.key.partition(SEPARATOR)[0]))
+    game = game_of_variant(tables, op.key)
     dataset = tables.datasets.get(op.key) or DatasetRecord(op.key, 0)
     has_state = game is not None and game.has_state and bool(dataset.state)
     for number, model, wall_ms, work_id, parent_model in op.generations:
