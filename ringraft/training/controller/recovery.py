@@ -45,9 +45,7 @@ def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop 
         loop.loop_id,
         loops.revision_of(tables, loop.key, loop),
         RollBack(loop.key, number, by=by, best=_best_at(tables, target)),
-        code=None
-        if versions is None
-        else RestoreGame(registered_name(tables, loop.key), target.game_version, by),
+        code=None if versions is None else RestoreGame(registered_name(tables, loop.key), target.game_version, by),
         settings=change,
         exclusion=_exclusion(tables, loop, target, by) if plays_otherwise else None,
         resume=None if loop.state == ACTIVE else ControlLoop(loop.loop_id, "resume", by),
