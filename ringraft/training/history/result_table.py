@@ -5,6 +5,8 @@ table. A voter that was down while items were retired copies the missing rows fr
 union. Rows outlive their items, so the table can never be rebuilt from the archive.
 
 A month has millions of results but only thousands of pairings, so a row names its variant and its agents by number.
+Shared draws and void games have a table of their own: few results have any, and release 0.5 fills ``game_result`` by
+position, so that table can gain no column.
 """
 
 from __future__ import annotations
@@ -14,10 +16,11 @@ import json
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
+from ringraft.games.counts import Shared
 from ringraft.responses.work import WorkItem
 from ringraft.training.ratings.pool import Summed
 from ringraft.training.ratings.results import WALL_MS_MAX, WORK_TYPES, GameResult
@@ -42,6 +45,7 @@ CREATE TABLE IF NOT EXISTS game_result (
 );
 CREATE INDEX IF NOT EXISTS game_result_by_end ON game_result (at_wall_ms);
 CREATE INDEX IF NOT EXISTS game_result_by_variant ON game_result (variant, at_wall_ms);
+CREATE TABLE IF NOT EXISTS game_detail (result INTEGER PRIMARY KEY, shared TEXT, void INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS game_pairing (
     id INTEGER PRIMARY KEY,
     config TEXT NOT NULL,
@@ -64,11 +68,14 @@ OLD_TABLES: Final = ("result", "result_bucket", "result_config")
 """Those of releases up to 0.3."""
 OLD_COMMAND_VERSION: Final = 7
 """The newest items that release 0.3 can read. A body starts with its version."""
+VOID_RESULTS: Final = 5000
+"""Void games are shown by worker for this many results, which one short read adds up."""
 DIGEST_MOD: Final = 1 << 256
 _JOINED: Final = "FROM game_result CROSS JOIN game_pairing ON game_pairing.id = pairing"
+_DETAIL: Final = "LEFT JOIN game_detail ON result = game_result.id"
 _SELECT: Final = (
     "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
-    f"is_gate, game_result.id {_JOINED}"
+    f"is_gate, game_result.id, shared, void {_JOINED} {_DETAIL}"
 )
 _OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
 
@@ -86,6 +93,14 @@ class Bucket:
     def may_add_to(self, ours: Bucket | None) -> bool:
         """Whether another voter's bucket can have something that ``ours`` lacks."""
         return ours is None or self.digest != ours.digest or self.nodes_digest not in (None, ours.nodes_digest)
+
+
+class VoidGames(NamedTuple):
+    """How many of a worker's ``games`` had no result."""
+
+    node_id: str
+    void: int
+    games: int
 
 
 class ResultTable:
@@ -138,7 +153,10 @@ def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
             continue
         if known is not None:
             _note(connection, known.config, 0, 1)
-        variant, pairing = _note(connection, result.config, int(result.is_rated), 0), _pairing(connection, result)
+            sql = "DELETE FROM game_detail WHERE result = (SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
+            connection.execute(sql, (known.bucket, known.key))
+        variant = _note(connection, result.config, int(result.is_rated or result.is_control), 0)
+        pairing = _pairing(connection, result)
         work_id = None if result.work_id == result.key.partition("@")[0] else result.work_id
         points = None if result.points is None else json.dumps(result.points, separators=(",", ":"))
         connection.execute(
@@ -146,6 +164,9 @@ def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
             (result.bucket, result.key, variant, pairing, result.at_wall_ms, work_id, result.node,
              *(result.counts or (None, None, None)), result.distinct, points),
         )  # fmt: skip
+        if result.shared or result.void:
+            detail = " ".join(map(str, result.shared)) or None, result.void
+            connection.execute("INSERT OR REPLACE INTO game_detail VALUES (last_insert_rowid(), ?, ?)", detail)
         _count(connection, result, known)
         new += 1
     return new
@@ -198,13 +219,19 @@ def digest_of(found: Mapping[int, Bucket]) -> str:
 
 def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -> list[tuple[GameResult, int]]:
     found = []
-    for row in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
+    for *row, shared, void in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
         key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, is_gate, rowid = row
         counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
         work_id = work_id or key.partition("@")[0]
         result = GameResult(key, config, work_id, source, at_ms, tuple(agents.split()), counts, points, distinct, node)
+        if shared or void:
+            result = replace(result, shared=_shared_of(shared), void=void)
         found.append((result.with_gate(bool(is_gate)), rowid))
     return found
+
+
+def _shared_of(column: str | None) -> Shared:
+    return tuple(map(int, (column or "").split()))
 
 
 def find(connection: sqlite3.Connection, key: str) -> GameResult | None:
@@ -253,23 +280,25 @@ def last_row(connection: sqlite3.Connection) -> int:
 
 
 def summed(connection: sqlite3.Connection, config: str, rows: range, set_aside: Mapping[str, int]) -> list[Summed]:
-    """Add up the rated results of a variant among these rowids, without those that are set aside."""
+    """Add up a variant's rated results and controls among these rowids, without those that are set aside."""
     # The plus makes SQLite use the range of rowids.
     sums = (
         "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
-        "SUM(losses) AS lost, distinct_games, points FROM game_result "
+        "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games "
+        f"FROM game_result {_DETAIL} "
         f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} "
-        "GROUP BY pairing, wins + draws + losses, distinct_games, points"
+        "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared"
     )
     sql = (
-        "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points "
-        f"FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing WHERE is_rated"
+        "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points, shared, void_games "
+        f"FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing WHERE is_rated OR points IS NULL"
     )
     found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall()
     return [
         Summed(config, tuple(agents.split()), bool(is_gate), first_ms, results,
-               None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct)
-        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points in found
+               None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct,
+               _shared_of(shared), int(void))
+        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void in found
     ]  # fmt: skip
 
 
@@ -277,6 +306,18 @@ def _since(set_aside: Mapping[str, int]) -> str:
     """An expression for the time from which a row's node is set aside. SQLite may allow only 999 parameters."""
     cases = (f"WHEN CAST(X'{node.encode().hex()}' AS TEXT) THEN {since_ms:d}" for node, since_ms in set_aside.items())
     return f"CASE lower(node) {' '.join(cases)} ELSE {WALL_MS_MAX + 1} END" if set_aside else str(WALL_MS_MAX + 1)
+
+
+def void_by_worker(connection: sqlite3.Connection, config: str | None) -> list[VoidGames]:
+    """The workers with void games among the newest ``VOID_RESULTS`` results, those with the most first."""
+    where = "" if config is None else f"AND +{_OF_VARIANT}"
+    sql = (
+        "SELECT node, SUM(void) AS void_games, TOTAL(void) + TOTAL(IFNULL(wins + draws + losses, 1)) "
+        f"FROM game_result {_DETAIL} WHERE id > ? AND node NOT NULL {where} "
+        "GROUP BY lower(node) HAVING void_games > 0 ORDER BY void_games DESC, node"
+    )
+    values = (last_row(connection) - VOID_RESULTS, *(() if config is None else (config,)))
+    return [VoidGames(node, void, int(games)) for node, void, games in connection.execute(sql, values)]
 
 
 def played_by(connection: sqlite3.Connection, node_id: str, since_wall_ms: int, rows: range) -> tuple[int, int]:

@@ -137,6 +137,10 @@ class Results:
         found = [await self._archive.read(partial(read, rows=rows)) for rows in parts]
         return sum(results for results, _ in found), sum(games for _, games in found)
 
+    async def void_by_worker(self, config: str | None) -> list[result_table.VoidGames]:
+        """The workers whose recent matches had void games, in one variant or in all. Raises ArchiveBusy."""
+        return await self._archive.read(partial(result_table.void_by_worker, config=config))
+
     async def _on_thread(self, work: Callable[[], T]) -> T:
         """Run ``work`` on the thread of the ratings, which takes one job at a time."""
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)

@@ -65,6 +65,8 @@ def match_of(result: GameResult, spec: ItemSpec | None = None) -> tuple[object, 
 
 
 def row_of(result: GameResult, spec: ItemSpec | None = None) -> Row | None:
+    if result.counts is not None and not any(result.counts):
+        return None
     if result.node is None or not result.is_rated or (match := match_of(result, spec)) is None:
         return None
     points = result.points or (0.0,)

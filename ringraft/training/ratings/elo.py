@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, expected_score
+from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, Tally, expected_score
 
 BASE: Final = 1500.0
 """The mean rating of a group of agents that no game links to an anchor."""
@@ -68,8 +68,16 @@ class Ratings:
         variance: Callable[[str, str], float] = lambda one, other: math.inf,
         first_seen: Mapping[str, int] | None = None,
         matches_of: Callable[[str], list[Match]] = lambda agent: [],
+        void_elo: Mapping[str, float] | None = None,
+        uneven: Tally | None = None,
     ) -> None:
-        """``variance`` returns that of the difference of two agents that rating games link."""
+        """``variance`` returns that of the difference of two agents that rating games link.
+
+        ``void_elo`` has how far the void rating games could move each agent, all in favour of the newer side.
+        """
+        self.uneven = uneven
+        """The games of agents against themselves, if they show that matches favour a side. No rating holds then."""
+        self._void_elo = void_elo or {}
         self.rows = sorted(rows, key=lambda row: (-row.elo, row.model))
         self.first_seen = first_seen or {}
         """The wall-clock time of each agent's first rated result, oldest first."""
@@ -97,4 +105,5 @@ class Ratings:
             return None
         gap = self._by_agent[agent].elo - self._by_agent[other].elo
         error = Z_95 * math.sqrt(self._variance(agent, other))
+        error += abs(self._void_elo.get(agent, 0.0) - self._void_elo.get(other, 0.0))
         return Interval(*(round(gap + side * error, SHOWN_DIGITS) for side in (0, -1, 1)))

@@ -3,6 +3,8 @@
 Rating games are fitted first. Gate games then only place the groups of agents that rating games left unlinked, and each
 group moves as a whole. So no gate game changes a difference that rating games measured.
 
+An interval also covers the bias that void games would cause if the newer agent had won, or lost, all of them.
+
 The fit is the only user of NumPy on a voter, which imports it when it first rates a game. NumPy releases the GIL while
 it computes, so the event loop keeps running.
 
@@ -22,10 +24,10 @@ from numpy.typing import NDArray
 
 from ringraft.training.ratings.elimination import Floats, Indexes
 from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Match, Rating, Ratings
-from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by
+from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by, void_shift
 from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
-from ringraft.training.ratings.statistics import ELO_SCALE, Z_95
+from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, is_uneven
 
 UNKNOWNS_MAX: Final = 2000
 """The most agents in one batch, whose matrices take 32 MB. Later ones are fitted with the earlier ones fixed."""
@@ -42,6 +44,7 @@ class Fitted(NamedTuple):
     covariance: Covariance | None
     """In natural units, and only of rating games."""
     roots: Indexes
+    void_elo: Floats
 
 
 def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) -> Ratings:
@@ -53,22 +56,24 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     """``cache`` has the batches of the last fit by the hash of their inputs, and is left with those of this one."""
     first_seen = pool.first_seen()
     agents = sorted(first_seen, key=lambda agent: agent not in anchors)
+    uneven = pool.against_itself if pool.config and is_uneven(pool.against_itself, pool.players) else None
     if not agents:
-        return Ratings()
+        return Ratings(uneven=uneven)
     cache = {} if cache is None else cache
     scale = _Scale(agents, anchors, cache)
     contests = _Table.of(list(pool.contests()), scale.place)
     scale.fit(contests.rows(~contests.is_gate), is_measured=True)
     linked = scale.group.copy()
+    void_elo = {agent: elo for agent, elo in zip(agents, scale.void_elo.tolist(), strict=True) if elo}
     scale.fit(contests.rows(contests.is_gate), is_measured=False)
     for unused in cache.keys() - scale.used:
         del cache[unused]
     is_anchored = scale.group == GROUND
     is_provisional = (linked != GROUND) & (np.bincount(linked)[linked] < np.bincount(scale.group)[scale.group])
     is_provisional |= (linked != GROUND) & is_anchored
-    means = sum_by(scale.group, scale.elo, len(agents) + 1)[scale.group] / np.bincount(scale.group)[scale.group]
-    elos = np.where(is_anchored, scale.elo, scale.elo - means + BASE)
+    elos = np.where(is_anchored, scale.elo, scale.centred(scale.elo) + BASE)
     errors = Z_95 * np.sqrt(np.maximum(scale.variance, 0))
+    errors += np.abs(np.where(is_anchored, scale.void_elo, scale.centred(scale.void_elo)))
     columns = (each.tolist() for each in (elos, errors, is_provisional, is_anchored))
     rows = [
         Rating(
@@ -84,9 +89,10 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     def variance(one: str, other: str) -> float:
         return scale.variance_between(scale.place[one], scale.place[other])
 
-    return Ratings(
-        rows, are_linked, variance, first_seen, lambda agent: contests.matches_of(scale.place[agent], agents)
-    )
+    def matches_of(agent: str) -> list[Match]:
+        return contests.matches_of(scale.place[agent], agents)
+
+    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven)
 
 
 class _Table(NamedTuple):
@@ -97,6 +103,7 @@ class _Table(NamedTuple):
     points: Floats
     dispersion: Floats
     is_gate: NDArray[np.bool_]
+    void_share: Floats
 
     @classmethod
     def of(cls, contests: Sequence[Contest], place: Mapping[str, int]) -> _Table:
@@ -112,8 +119,9 @@ class _Table(NamedTuple):
             np.array([one.dispersion for one in contests]),
             np.array([one.is_gate for one in contests]),
         )
+        void_share = np.array([one.void_share for one in contests])
         order = np.lexsort((*copies.T, *agents.T, agents.max(1)))
-        return cls(agents, copies, points, dispersion, is_gate).rows(order)
+        return cls(agents, copies, points, dispersion, is_gate, void_share).rows(order)
 
     def rows(self, index: NDArray[np.bool_] | Indexes) -> _Table:
         return _Table._make(column[index] for column in self)
@@ -122,7 +130,7 @@ class _Table(NamedTuple):
         """Return the contests that an agent had with one other."""
         own = self.rows((self.agents[:, :2] == agent).any(1) & ~self.copies[:, 2:].any(1))
         matches = []
-        for agents, copies, points, _, is_gate in zip(*(column.tolist() for column in own), strict=True):
+        for agents, copies, points, _, is_gate, _ in zip(*(column.tolist() for column in own), strict=True):
             seat = agents.index(agent)
             handicap_elo = ELO_SCALE * math.log10(copies[seat] / copies[1 - seat])
             matches.append(Match(names[agents[1 - seat]], points[seat], sum(points), is_gate, handicap_elo))
@@ -141,10 +149,17 @@ class _Scale:
         self.elo: Floats = np.array([anchors.get(agent, 0.0) for agent in agents], dtype=np.float64)
         self.variance: Floats = np.zeros(len(agents))
         """Relative to the anchors, or to the mean of a group that has none."""
+        self.void_elo: Floats = np.zeros(len(agents))
+        """How far void games could move each agent."""
         self._measured = self.variance.copy()
         self._covariances: list[Covariance] = []
         self._joint: Indexes = np.full((len(agents), 2), -1)
         """For each agent, the covariance of its first fit of rating games, and its index there."""
+
+    def centred(self, values: Floats) -> Floats:
+        """Subtract from each agent's value the mean of its group."""
+        sums = sum_by(self.group, values, len(values) + 1)
+        return values - sums[self.group] / np.bincount(self.group)[self.group]
 
     def variance_between(self, first: int, second: int) -> float:
         (batch, row), (other, column) = self._joint[first].tolist(), self._joint[second].tolist()
@@ -180,9 +195,11 @@ class _Scale:
         contests = Contests(seats.reshape(bias.shape), bias, batch.points, batch.dispersion)
         known = self.variance[batch.agents]
         inputs = np.array((is_measured, *bias.shape)), groups, seats, bias, batch.points, batch.dispersion, known
-        key = hashlib.sha256(b"".join(each.tobytes() for each in inputs)).digest()
+        is_newest = (batch.agents == batch.agents.max(1, keepdims=True)) & (batch.copies > 0)
+        void = _Void(batch.void_share[:, None] * is_newest, self.void_elo[batch.agents] / ELO_PER_UNIT)
+        key = hashlib.sha256(b"".join(each.tobytes() for each in (*inputs, *void))).digest()
         if key not in self._cache:
-            self._cache[key] = _fitted(contests, groups, known, is_measured)
+            self._cache[key] = _fitted(contests, groups, known, void, is_measured)
         self.used.add(key)
         found = self._cache[key]
         moved = np.flatnonzero(np.isin(self.group, groups))
@@ -193,10 +210,18 @@ class _Scale:
             self._covariances.append(found.covariance)
         self.elo[moved] += found.elo[unknown]
         self.variance[moved] += found.variance[unknown]
+        self.void_elo[moved] += found.void_elo[unknown]
         self.group[moved] = groups[found.roots][unknown]
 
 
-def _fitted(contests: Contests, groups: Indexes, known: Floats, is_measured: bool) -> Fitted:
+class _Void(NamedTuple):
+    """The last two arguments of ``void_shift``."""
+
+    shares: Floats
+    known: Floats
+
+
+def _fitted(contests: Contests, groups: Indexes, known: Floats, void: _Void, is_measured: bool) -> Fitted:
     """Fit one batch. ``known`` is the variance that each seat's agent has from earlier batches."""
     roots = _roots(contests.seats, len(groups))
     fixed = roots == np.arange(len(groups))
@@ -204,8 +229,9 @@ def _fitted(contests: Contests, groups: Indexes, known: Floats, is_measured: boo
     variance = _variances(found.covariance, roots, groups[roots] == GROUND) * ELO_PER_UNIT**2
     if known.any():
         variance += _inherited(found, contests.seats, known, groups[contests.seats] == GROUND)
+    void_elo = void_shift(contests, found, void.shares, void.known) * ELO_PER_UNIT
     covariance = Covariance(contests, found, fixed) if is_measured else None
-    return Fitted(found.strengths * ELO_PER_UNIT, variance, covariance, roots)
+    return Fitted(found.strengths * ELO_PER_UNIT, variance, covariance, roots, void_elo)
 
 
 def _roots(seats: Indexes, size: int) -> Indexes:

@@ -114,6 +114,19 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     return Solution(strengths, covariance, factored, information)
 
 
+def void_shift(contests: Contests, found: Solution, void_shares: Floats, known: Floats) -> Floats:
+    """Return how far each strength moves if the void games change every contest in favour of one seat.
+
+    ``void_shares`` has the contest's share of void games in that seat. ``known`` is how far each ``bias`` moves.
+    A contest's log-odds move by the larger of the two amounts that winning and losing all of these games would give.
+    """
+    chances = _chances(contests, found.strengths)
+    rarer = np.maximum(np.minimum(chances, 1 - chances), INFORMATION_MIN)
+    moved = np.log1p(void_shares / (1 - void_shares) / rarer) - known
+    pull = sum_by(contests.seats, np.einsum("cij,cj->ci", found.information, moved), len(found.strengths))
+    return found.factored.solve(pull)
+
+
 def sum_by(seats: Indexes, values: Floats, size: int) -> Floats:
     """Sum the values that have the same index in ``seats``."""
     return np.asarray(np.bincount(seats.ravel(), values.ravel(), size), dtype=np.float64)

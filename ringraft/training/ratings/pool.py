@@ -7,20 +7,22 @@ keeps them for as long as it runs, so they are in flat arrays: Python's objects 
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from ringraft.games.counts import Shared, sum_shared
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
 
 TALLY_CELLS, CONTEST_CELLS = 5, 3
-"""The numbers that are kept of a match: the fields of its tally, and the points and dispersion that follow."""
+"""The numbers that are kept of a match: the first fields of its tally, and the points and dispersion that follow."""
 AGENTS_MAX: Final = 1 << 28
 """The factor by which two agents' numbers are packed into one."""
 
 
 class Summed(NamedTuple):
-    """Rated results that differ only in their time and in their counts, whose sum is the same in each."""
+    """Results that differ only in their time and in their counts, whose sum is the same in each."""
 
     config: str
     agents: tuple[str, ...]
@@ -32,6 +34,21 @@ class Summed(NamedTuple):
     points: tuple[float, ...] | None
     """Of each, like ``distinct``."""
     distinct: int | None
+    shared: Shared = ()
+    """Of each."""
+    void: int = 0
+    """Of all of them together."""
+
+    @classmethod
+    def of(cls, result: GameResult) -> Summed:
+        played = result.counts, result.points, result.distinct, result.shared, result.void
+        return cls(result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played)
+
+    def tally(self, counts: tuple[int, int, int]) -> Tally:
+        """Return the sum of these results, given their counts from the side of either agent."""
+        each = Tally.of(sum(counts) // self.results, 0, 0, self.distinct)
+        shared = tuple(self.results * count for count in self.shared)
+        return Tally(*counts, self.results * each.pairs, self.results * each.equal_pairs, shared, self.void)
 
 
 class Contest(NamedTuple):
@@ -44,6 +61,8 @@ class Contest(NamedTuple):
     """The number of seats of the last agent."""
     dispersion: float = 1.0
     """The variance of the score, as a share of what it would be without draws."""
+    void_share: float = 0.0
+    """The share of the games that had no result."""
 
 
 class Pool:
@@ -61,21 +80,30 @@ class Pool:
         """By the agents' numbers and the purpose: the row of each match in the next two arrays."""
         self._tallies = array("d")
         self._contests = array("d")
+        self._shared: dict[int, Shared] = {}
+        """By row, for the matches that have such draws."""
+        self._void: Counter[tuple[tuple[str, ...], bool]] = Counter()
+        """By the agents and the purpose. Agents whose games were all void have no number."""
         self._places: dict[tuple[str, ...], list[float]] = {}
+        self.against_itself = Tally()
+        """The sum of all matches that an agent played against itself."""
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
-        self.add_sums(
-            Summed(one.config, one.agents, one.is_gate, one.at_wall_ms, 1, one.counts, one.points, one.distinct)
-            for one in results
-            if one.is_rated
-        )
+        self.add_sums(Summed.of(one) for one in results if one.is_rated or one.is_control)
 
     def add_sums(self, sums: Iterable[Summed]) -> None:
         changed: set[int] = set()
         for one in sums:
             assert self.config in ("", one.config), f"a result of {one.config} is not one of {self.config}"
             self.config = one.config
+            if one.counts is not None and len(set(one.agents)) == 1:
+                self.against_itself += one.tally(one.counts)
+                continue
+            if one.void:
+                self._void[self._sides(one.agents), one.is_gate] += one.void
+            if one.counts is not None and not any(one.counts):
+                continue
             seats = [self._enter(agent, 2 * one.first_wall_ms + (not seat)) for seat, agent in enumerate(one.agents)]
             if one.counts is not None:
                 changed.add(self._add_match(one, seats, one.counts))
@@ -87,8 +115,16 @@ class Pool:
                 self._add_ranking(dict(zip(seats, one.points or (), strict=True)), one.results)
         for row in changed:
             wins, draws, losses, pairs, equal_pairs = self._tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
-            tally = Tally(int(wins), int(draws), int(losses), int(pairs), equal_pairs)
+            tally = Tally(int(wins), int(draws), int(losses), int(pairs), equal_pairs, self._shared.get(row, ()))
             self._contests[CONTEST_CELLS * row : CONTEST_CELLS * (row + 1)] = array("d", self._contest(tally))
+
+    @property
+    def players(self) -> int:
+        return int(self.config[-2])
+
+    def _sides(self, agents: tuple[str, ...]) -> tuple[str, ...]:
+        """Return a match's agents in the order of its contest. With two players, both have one seat."""
+        return tuple(sorted(agents)) if self.players == 2 else agents
 
     def _enter(self, agent: str, arrival: int) -> int:
         """Return the agent's number."""
@@ -106,15 +142,17 @@ class Pool:
         for outcome, count in enumerate(counts):
             self._counts[3 * first + outcome] += count
             self._counts[3 * second + 2 - outcome] += count
-        if self.config[-2] == "2" and one.agents[1] < one.agents[0]:
+        if self._sides(one.agents) != one.agents:
             first, second, counts = second, first, counts[::-1]
         row = self._matches.setdefault(2 * (first * AGENTS_MAX + second) + one.is_gate, len(self._matches))
         if TALLY_CELLS * row == len(self._tallies):
             self._tallies.extend([0] * TALLY_CELLS)
             self._contests.extend([0] * CONTEST_CELLS)
-        each = Tally.of(sum(counts) // one.results, 0, 0, one.distinct)
-        for cell, value in enumerate((*counts, one.results * each.pairs, one.results * each.equal_pairs)):
+        tally = one.tally(counts)
+        for cell, value in enumerate((*counts, tally.pairs, tally.equal_pairs)):
             self._tallies[TALLY_CELLS * row + cell] += value
+        if tally.shared:
+            self._shared[row] = sum_shared((self._shared.get(row, ()), tally.shared))
         return row
 
     def _add_ranking(self, by_number: dict[int, float], times: int) -> None:
@@ -146,20 +184,22 @@ class Pool:
 
     def contests(self) -> Iterator[Contest]:
         names, cells = self._names, iter(self._contests)
-        for key, won, lost, dispersion in zip(self._matches, cells, cells, cells, strict=True):
+        for (key, row), won, lost, dispersion in zip(self._matches.items(), cells, cells, cells, strict=True):
             first, second = divmod(key // 2, AGENTS_MAX)
-            copies = int(self.config[-2]) - 1
-            yield Contest((names[first], names[second]), (won, lost), bool(key % 2), copies, dispersion)
+            sides, is_gate, void_share = (names[first], names[second]), bool(key % 2), 0.0
+            if void := self._void.get((sides, is_gate)):
+                void_share = void / (void + sum(self._tallies[TALLY_CELLS * row : TALLY_CELLS * row + 3]))
+            yield Contest(sides, (won, lost), is_gate, self.players - 1, dispersion, void_share)
         for agents, points in self._places.items():
             yield Contest(agents, tuple(points))
 
     def _contest(self, tally: Tally) -> tuple[float, float, float]:
         """Return the points of both sides, and the dispersion."""
-        players = int(self.config[-2])
+        players = self.players
         games = tally.games * tally.weight
         score = tally.score_among(players)
         # A virtual win and a virtual loss keep the variance of a match of draws above zero.
         mean = (games * score + 1) / (games + 2)
-        square = (tally.weight * (tally.wins + tally.draws / players**2) + 1) / (games + 2)
+        square = (tally.weight * sum(count * points**2 for points, count in tally.outcomes(players)) + 1) / (games + 2)
         dispersion = (square - mean**2) / (mean * (1 - mean)) if tally.draws else 1.0
         return games * score, games * (1 - score), dispersion

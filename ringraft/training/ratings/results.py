@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeGuard
 
+from ringraft.games.counts import Shared, read_shared, shared_field
 from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
 
@@ -59,6 +60,9 @@ class GameResult:
     """The worker that played. None for games played elsewhere, or whose item was gone before release 0.4."""
     gate: bool | None = None
     """``is_gate``, where releases up to 0.4 would read the id otherwise. All other results keep their encoding."""
+    shared: Shared = ()
+    void: int = 0
+    """As in a ``Tally``. The counts are all zero if every game was void."""
 
     @property
     def players(self) -> int:
@@ -68,6 +72,11 @@ class GameResult:
     def is_rated(self) -> bool:
         """True unless an agent played against itself. An evaluation's opponent may have several seats."""
         return len(set(self.agents)) == len(self.agents)
+
+    @property
+    def is_control(self) -> bool:
+        """True for an agent's match against itself, which shows whether matches favour a side."""
+        return self.counts is not None and not self.is_rated
 
     @property
     def is_gate(self) -> bool:
@@ -81,10 +90,10 @@ class GameResult:
         return self if is_gate == self.is_gate else replace(self, gate=is_gate)
 
     @property
-    def precedence(self) -> tuple[int, bool, bool, bytes, bool, str]:
-        """Of two results with one key, the lower counts. Older releases drop ``distinct``, ``gate`` or ``node``."""
-        body = replace(self, node=None).body()
-        return self.at_wall_ms, self.distinct is None, self.gate is None, body, self.node is None, self.node or ""
+    def precedence(self) -> tuple[int, tuple[bool, ...], bytes, bool, str]:
+        """Of two results with one key, the lower counts. Older releases drop the optional fields."""
+        lacks = self.distinct is None, self.gate is None, not self.shared, not self.void
+        return self.at_wall_ms, lacks, replace(self, node=None).body(), self.node is None, self.node or ""
 
     @property
     def pair(self) -> tuple[int, int, int] | None:
@@ -122,6 +131,10 @@ class GameResult:
             reported["node"] = self.node
         if self.gate is not None:
             reported["gate"] = self.gate
+        if self.shared:
+            reported["shared"] = shared_field(self.shared)
+        if self.void:
+            reported["void"] = self.void
         return json.dumps(reported, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
@@ -148,17 +161,25 @@ class GameResult:
         if agents is None:
             return None
         players = int(config[-2])
+        shared: Shared = ()
+        void = 0
         if reported.get("points") is None:
             counts = _counts(reported.get("counts"))
-            if counts is None or len(agents) != 2:
+            if _is_count(reported.get("void"), GAMES_MAX):
+                void = reported["void"]
+            if counts is None or len(agents) != 2 or not sum(counts) + void:
                 return None
+            _, draws, _ = counts
+            shared = read_shared(reported.get("shared"), draws, players) or ()
         else:
             points = _points(reported["points"], players)
             if points is None or len(agents) != players or reported.get("counts") is not None:
                 return None
         distinct = distinct_of(reported, sum(counts) - 1) if counts else None
         node = given if _is_text(given := reported.get("node"), KEY_CHARS_MAX) else None
-        result = cls(key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node)
+        result = cls(
+            key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void
+        )
         return result.with_gate(reported["gate"]) if type(reported.get("gate")) is bool else result
 
 
@@ -199,7 +220,7 @@ def _counts(counts: object) -> tuple[int, int, int] | None:
     if not isinstance(counts, Sequence) or len(counts) != 3 or not all(_is_count(each, GAMES_MAX) for each in counts):
         return None
     wins, draws, losses = counts
-    return (wins, draws, losses) if wins + draws + losses else None
+    return wins, draws, losses
 
 
 def _points(points: object, players: int) -> tuple[float, ...] | None:

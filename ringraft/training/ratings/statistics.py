@@ -1,8 +1,11 @@
 """Match statistics: score intervals, Elo differences and the sequential probability ratio test.
 
-A draw is half a win, and games that ended in an error are not counted. With more than two players the candidate has one
-seat and the opponent has all others, so an equal candidate wins one game in ``players``, and a draw is worth as much.
-Intervals and the test count only distinct games as evidence.
+Each game has one point, which the seats in first place share. The candidate has one seat and the opponent has all
+others, so an equal candidate scores ``1 / players``. Intervals and the test count only distinct games as evidence.
+
+A game without a result is *void*. A program may well crash when it is losing, so the finished games are no random
+sample, and playing others in their place does not make them one. Intervals and decisions therefore hold for every
+result that the void games could have had.
 """
 
 from __future__ import annotations
@@ -11,9 +14,11 @@ import functools
 import math
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
+
+from ringraft.games.counts import Shared, sum_shared
 
 Z_95: Final = 1.959963984540054
 """The two-sided 95 % quantile of the normal distribution."""
@@ -27,6 +32,8 @@ BISECTIONS: Final = 48
 """Enough for 14 digits."""
 LENGTH_FACTOR: Final = 4.2
 """About 99 % of sequential tests end within this multiple of the games in which the mean ratio reaches a bound."""
+UNEVEN_Z, UNEVEN_ELO = 3.0, 10.0
+"""A score against oneself is uneven if it is this many standard errors beyond this Elo. Many looks are allowed for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,15 +47,21 @@ class Tally:
     """The pairs of games that were compared: those within each item that reported its distinct games."""
     equal_pairs: float = 0.0
     """An estimate of how many of these pairs were the same game twice."""
+    shared: Shared = ()
+    """All players share the other draws."""
+    void: int = 0
+    """The games without a result, for whatever reason. They are not among ``games``."""
 
     @classmethod
-    def of(cls, wins: int, draws: int, losses: int, distinct: int | None = None) -> Tally:
+    def of(
+        cls, wins: int, draws: int, losses: int, distinct: int | None = None, shared: Shared = (), void: int = 0
+    ) -> Tally:
         """Return the tally of one item, of whose games ``distinct`` were different."""
         if distinct is None:
-            return cls(wins, draws, losses)
+            return cls(wins, draws, losses, shared=shared, void=void)
         games = wins + draws + losses
         pairs = math.comb(games, 2)
-        return cls(wins, draws, losses, pairs, pairs * _repeat_chance(games, distinct))
+        return cls(wins, draws, losses, pairs, pairs * _repeat_chance(games, distinct), shared, void)
 
     def __post_init__(self) -> None:
         if min(self.wins, self.draws, self.losses) < 0:
@@ -56,7 +69,8 @@ class Tally:
 
     def __add__(self, other: Tally) -> Tally:
         counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
-        return Tally(*counts, self.pairs + other.pairs, self.equal_pairs + other.equal_pairs)
+        repeats = self.pairs + other.pairs, self.equal_pairs + other.equal_pairs
+        return Tally(*counts, *repeats, sum_shared((self.shared, other.shared)), self.void + other.void)
 
     def __sub__(self, part: Tally) -> Tally:
         counts, pairs = (
@@ -64,7 +78,9 @@ class Tally:
             self.pairs - part.pairs,
         )
         # Rounding must leave no equal pairs where none were compared.
-        return Tally(*counts, pairs, min(max(round(self.equal_pairs - part.equal_pairs, 9), 0.0), pairs))
+        equal_pairs = min(max(round(self.equal_pairs - part.equal_pairs, 9), 0.0), pairs)
+        shared = sum_shared((self.shared, [-count for count in part.shared]))
+        return Tally(*counts, pairs, equal_pairs, shared, self.void - part.void)
 
     @property
     def games(self) -> int:
@@ -76,8 +92,26 @@ class Tally:
         return self.score_among(2)
 
     def score_among(self, players: int) -> float:
-        """Return the points per game in games of ``players``, who share the point of a draw."""
-        return (self.wins + self.draws / players) / self.games if self.games else 1 / players
+        """Return the points per game in games of ``players``."""
+        if not self.games:
+            return 1 / players
+        return sum(points * count for points, count in self.outcomes(players)) / self.games
+
+    def outcomes(self, players: int) -> list[tuple[float, int]]:
+        """Return the points of each outcome, with its count. Wins, draws among all and losses are always listed."""
+        shared = [(1 / seats, count) for seats, count in zip(range(2, players), self.shared, strict=False) if count]
+        among_all = self.draws - sum(count for _, count in shared)
+        return [(1.0, self.wins), *shared, (1 / players, among_all), (0.0, self.losses)]
+
+    @property
+    def at_worst(self) -> Tally:
+        """The tally if every void game was lost."""
+        return replace(self, losses=self.losses + self.void, void=0) if self.void else self
+
+    @property
+    def at_best(self) -> Tally:
+        """The tally if every void game was won."""
+        return replace(self, wins=self.wins + self.void, void=0) if self.void else self
 
     @property
     def distinct(self) -> float:
@@ -127,11 +161,22 @@ def wilson(tally: Tally, z: float = Z_95, players: int = 2) -> Interval:
     if not tally.games:
         return Interval(1 / players, 0.0, 1.0)
     games, score = tally.distinct, tally.score_among(players)
+    if tally.void:
+        return Interval(score, wilson(tally.at_worst, z, players).low, wilson(tally.at_best, z, players).high)
     spread = z * z / games
     middle = (score + spread / 2) / (1 + spread)
     half = z / (1 + spread) * math.sqrt(score * (1 - score) / games + spread / (4 * games))
     # Rounding can put a bound on the wrong side of a score of 0 or 1.
     return Interval(score, max(0.0, min(score, middle - half)), min(1.0, max(score, middle + half)))
+
+
+def is_uneven(against_itself: Tally, players: int) -> bool:
+    """Return whether agents that played against themselves clearly did not score evenly.
+
+    Then the match favours the candidate or the opponent, and every other score is off too.
+    """
+    score = wilson(against_itself, UNEVEN_Z, players)
+    return score.low > expected_score(UNEVEN_ELO, players) or score.high < expected_score(-UNEVEN_ELO, players)
 
 
 def elo_of(score: float, players: int = 2) -> float:
@@ -214,17 +259,18 @@ class Sprt:
         """
         if not tally.games:
             return 0.0
-        counts = ((1.0, tally.wins), (1 / self.players, tally.draws), (0.0, tally.losses))
-        outcomes = [(points, count or UNSEEN_COUNT) for points, count in counts]
+        outcomes = [(points, count or UNSEEN_COUNT) for points, count in tally.outcomes(self.players)]
         score0, score1 = self._scores
         return tally.weight * (_log_likelihood(outcomes, score1) - _log_likelihood(outcomes, score0))
 
     def decide(self, tally: Tally) -> Decision:
         """Return the decision for the games so far."""
         low, high = self.bounds
-        ratio = self.ratio(tally)
+        ratio = self.ratio(tally.at_worst)
         if ratio >= high:
             return Decision.BETTER
+        if tally.void:
+            ratio = self.ratio(tally.at_best)
         return Decision.NOT_BETTER if ratio <= low else Decision.UNDECIDED
 
 
@@ -234,11 +280,28 @@ def _log_likelihood(outcomes: Sequence[tuple[float, float]], mean: float) -> flo
     It is relative to that of the observed frequencies. The best distribution divides each frequency by
     ``1 + x * (points - mean)``, where the Lagrange multiplier ``x`` makes the probabilities add up to 1.
     """
-    (a, wins), (b, draws), (c, losses) = offsets = [(points - mean, count) for points, count in outcomes]
-    # With three outcomes that condition is quadratic in x. Each form of its root avoids a cancellation.
+    offsets = [(points - mean, count) for points, count in outcomes]
+    x = _multiplier_of_three(offsets) if len(offsets) == 3 else _multiplier(offsets)
+    return -sum(count * math.log(max(1 + x * by, sys.float_info.epsilon)) for by, count in offsets)
+
+
+def _multiplier(offsets: Sequence[tuple[float, float]]) -> float:
+    """Find the multiplier by bisection, between the two values at which a probability becomes infinite."""
+    low, high = -1 / max(by for by, _ in offsets), -1 / min(by for by, _ in offsets)
+    for _ in range(BISECTIONS):
+        x = (low + high) / 2
+        if sum(count * by / (1 + x * by) for by, count in offsets) > 0:
+            low = x
+        else:
+            high = x
+    return x
+
+
+def _multiplier_of_three(offsets: Sequence[tuple[float, float]]) -> float:
+    """With three outcomes the condition is quadratic in x. Each form of its root avoids a cancellation."""
+    (a, wins), (b, draws), (c, losses) = offsets
     square = (wins + draws + losses) * a * b * c
     linear = wins * a * (b + c) + draws * b * (a + c) + losses * c * (a + b)
     constant = wins * a + draws * b + losses * c
     root = math.sqrt(max(0.0, linear * linear - 4 * square * constant))
-    x = 2 * constant / (root - linear) if linear < 0 else -(linear + root) / (2 * square)
-    return -sum(count * math.log(max(1 + x * by, sys.float_info.epsilon)) for by, count in offsets)
+    return 2 * constant / (root - linear) if linear < 0 else -(linear + root) / (2 * square)
