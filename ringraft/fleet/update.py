@@ -30,6 +30,7 @@ from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host, names
 from ringraft.fleet.onhost.settings import SETTINGS_FILES
 from ringraft.fleet.remote import HostFailed, Kind
+from ringraft.fleet.rollback import installed_release, newest_update, release_before
 from ringraft.fleet.rollout import View, Wave, is_caught_up, stop_blocker, successor, waves
 from ringraft.fleet.survey import ask, probe, running_scheme, view
 from ringraft.fleet.unit import STOP_S
@@ -41,6 +42,8 @@ TRANSFERS_MAX = 5
 LOCK = "ringraft-fleet"
 LOCK_SLACK_S = 60.0
 LOCK_TTL_MAX_S = 86400.0
+OUT_OF_REACH = (Kind.UNREACHABLE, Kind.REFUSED, Kind.TIMEOUT)
+"""A host that fails so does not hold up a rollback, because it may be what stopped the update."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +66,7 @@ class Goal(Enum):
     """Which nodes an update restarts."""
 
     RELEASE = auto()
-    """Those that lack the plan's release or settings. Without a release, each returns to its previous one."""
+    """Those that lack the plan's release or settings. Without a release, it is a rollback."""
     SETTINGS = auto()
     """Those that lack the plan's settings. They keep their release."""
     RESTART = auto()
@@ -80,12 +83,21 @@ class Update:
     options: UpdateOptions
     holder: str
     goal: Goal = Goal.RELEASE
+    back_to: str | None = None
+    """The release that a rollback goes to, or the start of its id. By default the newest update is undone."""
+    undone: str | None = None
+    """The release of the update that a rollback undoes."""
     targets: dict[str, str] = field(default_factory=dict)
     """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
     _probed: dict[str, dict[str, Any]] = field(default_factory=dict)
     _announced: dict[str, int] = field(default_factory=dict)
     _lock_token: int | None = None
+    _started_s: float = field(default_factory=time.time)
+
+    @property
+    def is_rollback(self) -> bool:
+        return self.goal is Goal.RELEASE and self.plan.release is None
 
     @property
     def voters(self) -> list[Host]:
@@ -107,34 +119,44 @@ class Update:
             answered = (await view(self.pool, self.voters)).scheme
             self.plan = self.plan.for_scheme(answered or await running_scheme(self.pool, self.voters))
         self._announced = await announced_versions(self.pool, self.voters)
+        if self.is_rollback and self.back_to is None:
+            self.undone = await newest_update(self.pool, self.hosts)
         staged = await self.pool.each(self.hosts, self._stage)
         self.results = {result.name: result for result in staged}
-        if self.options.restarts and all(result.is_ok for result in staged):
-            due = [host for host in self.hosts if self._is_due(host)]
-            for host in self.hosts:
+        ready = [host for host in self.hosts if self.results[host.name].is_ok]
+        if self.options.restarts and not any(map(self._holds_up_others, staged)):
+            due = [host for host in ready if self._is_due(host)]
+            for host in ready:
                 if host not in due:
                     self._record(Result(host.name, self.results[host.name].detail or "skipped"))
             if due:
                 await self._restart_all(due)
         elif self.options.restarts:
-            self._mark_not_reached(
-                [host for host in self.hosts if self.results[host.name].is_ok],
-                "not restarted: another host is not ready, so no node was stopped",
-            )
+            self._mark_not_reached(ready, "not restarted: another host is not ready, so no node was stopped")
         return [self.results[host.name] for host in self.hosts]
+
+    def _holds_up_others(self, staged: Result) -> bool:
+        return not staged.is_ok and not (self.is_rollback and staged.kind in OUT_OF_REACH)
+
+    def _target(self, seen: Mapping[str, Any]) -> str:
+        """Return the release that a host should run. Raises HostFailed."""
+        if self.plan.release is not None:
+            return self.plan.release.release_id
+        if not self.is_rollback:
+            return str(seen["current"])
+        if self.back_to is not None:
+            return installed_release(self.back_to, seen)
+        return release_before(self.undone, seen)
 
     async def _stage(self, host: Host) -> Result:
         """Install the release, and find out whether the node is to be restarted and could start again."""
+        if self.plan.release is not None and self.options.restarts and not self.options.skips(host):
+            # This comes first, so that a rollback after a failed installation does not undo the update before it.
+            remote = await self.pool.remote(host)
+            release = self.plan.release.release_id
+            await remote.call("note_update", timeout_s=SWITCH_S, release=release, at_s=self._started_s)
         seen = await stage(self.pool, host, self.plan)
-        if self.plan.release is not None:
-            target: str = self.plan.release.release_id
-        elif self.goal is not Goal.RELEASE:
-            target = seen["current"]
-        elif seen["previous"] is not None:
-            target = seen["previous"]
-        else:
-            raise HostFailed(Kind.FAILED, "this host has no previous release to roll back to")
-        self.targets[host.name] = target
+        target = self.targets[host.name] = self._target(seen)
         runs = seen["pid"] is not None and seen["current"] == target
         changes = await self._changes(host, seen) if runs else []
         is_current = runs and not changes and self.goal is not Goal.RESTART
@@ -175,7 +197,9 @@ class Update:
 
     async def _restart_all(self, due: Sequence[Host]) -> None:
         seen = await view(self.pool, self.voters)
-        plan = waves(due, seen.leader_id, self.options.batch_size)
+        # A voter that is down goes first, because the others cannot be stopped without it.
+        stopped_first = sorted(due, key=lambda host: self._probed[host.name]["pid"] is not None)
+        plan = waves(stopped_first, seen.leader_id, self.options.batch_size)
         left = list(due)
         try:
             await self._lock(seen)

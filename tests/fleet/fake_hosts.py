@@ -24,6 +24,7 @@ class FakeFleet:
         self.hosts = tuple(Host(name, NodeEntry(host=name), name.startswith("n")) for name in names)
         self.current = dict.fromkeys(names, OLD)
         self.previous: dict[str, str | None] = dict.fromkeys(names)
+        self.last_update: dict[str, dict[str, Any] | None] = dict.fromkeys(names)
         self.installed = {name: {OLD} for name in names}
         self.running: dict[str, str | None] = dict.fromkeys(names, OLD)
         self.settings = dict.fromkeys(names, "old settings")
@@ -72,7 +73,8 @@ class FakeFleet:
         options = UpdateOptions(**{"batch_size": 2, "settle_s": 0.0, **more.pop("options", {})})
         plan = Deployment(Cluster(self.hosts, {}, ()), release, None, 1.0, certificates=more.pop("certificates", None))
         async with self.pool() as pool:
-            update = Update(pool, self.hosts, plan, options, "me-1", **more)
+            nodes = more.pop("nodes", self.running)
+            update = Update(pool, [host for host in self.hosts if host.name in nodes], plan, options, "me-1", **more)
             return {result.name: result for result in await update.run()}
 
     @property
@@ -103,7 +105,7 @@ class FakeRemote:
         self.fail(verb)
         answer: Callable[..., dict[str, Any]] = getattr(self, f"on_{verb}")
         found = answer(**params)
-        if verb not in ("probe", "ask", "health", "settings", "try_settings"):
+        if verb not in ("probe", "ask", "health", "settings", "try_settings", "note_update"):
             self.fleet.done.append(f"{self.name} {verb}")
         return {"ok": True, **found}
 
@@ -114,7 +116,7 @@ class FakeRemote:
             "has_data": name not in s.emptied,
             "has_token": s.secrets.get(self.name, "").startswith("rrt_"),
             "authority": s.authorities.get(name), "release_key": s.release_keys.get(name),
-            "current": s.current[name], "previous": s.previous[name],
+            "current": s.current[name], "previous": s.previous[name], "last_update": s.last_update[name],
             "releases": sorted(s.installed[name]), "address": self.address,
             "is_container": False, "pid": 7 if s.running[name] else None, "health": {"status": 200, "body": {}},
             "has_unit": False, "certificate": None,
@@ -154,6 +156,11 @@ class FakeRemote:
 
     def on_try_settings(self, release: str, files: dict[str, str]) -> dict[str, Any]:
         return {"fault": "unknown setting" if release in self.fleet.refuses_settings else None}
+
+    def on_note_update(self, release: str, at_s: float) -> dict[str, Any]:
+        if (current := self.fleet.current[self.name]) != release:
+            self.fleet.last_update[self.name] = {"from": current, "to": release, "at_s": at_s}
+        return {}
 
     def on_switch(self, release: str) -> dict[str, Any]:
         s = self.fleet

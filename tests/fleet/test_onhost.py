@@ -105,6 +105,25 @@ def test_switch_keeps_the_previous_release(host: Host) -> None:
     assert (host.prefix / "current" / "release.json").exists()
 
 
+def test_the_last_update_stays_the_same_after_it_is_undone(host: Host) -> None:
+    def last_update():
+        found = host.ok("probe", url=CLOSED_URL)["last_update"]
+        return found and (found["from"], found["to"])
+
+    for installed_s, name in enumerate("abc"):
+        host.release(name)
+        os.utime(host.prefix / "releases" / name / "release.json", (installed_s, installed_s))
+    host.ok("switch", release="a")
+    assert last_update() is None
+    for release in "bab":  # Older releases update and roll back without a note.
+        host.ok("switch", release=release)
+        assert last_update() == ("a", "b")
+    host.ok("note_update", release="c", at_s=9)
+    for release in "bcb":
+        host.ok("switch", release=release)
+        assert last_update() == ("b", "c")
+
+
 def test_revert_restores_both_links(host: Host) -> None:
     for name in ("a", "b"):
         host.release(name)

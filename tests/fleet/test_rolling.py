@@ -30,6 +30,12 @@ EXITS_BEFORE_READY = {
 """A patch that makes a node join the cluster and then exit just before it reports that it is ready."""
 
 
+def broken_on(name: str) -> dict[str, str]:
+    """A patch that keeps the node of one machine from starting."""
+    check = f"'node_id: {name}' in pathlib.Path(sys.argv[-1]).read_text()"
+    return {"ringraft/node/run.py": f"\nimport pathlib, sys\nassert not {check}, 'this release is broken here'\n"}
+
+
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[Machines]:
     machines = Machines(tmp_path, ["n1"])
@@ -141,8 +147,25 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_is_rolled_back(four: Mac
             "rolled back to 7.0.1-"
         )
         assert {name: four.running(name) for name in four.names} == after
-        completed = four.fleet("rollback", "--json")
-        assert completed.returncode == 0, completed
+        assert "no node runs 7.0.2-" in succeeds(four.fleet("rollback")).stderr
+        assert {name: four.running(name) for name in four.names} == after
+        succeeds(four.fleet("rollback", "--to", "7.0.0"))
+        assert {name: four.running(name) for name in four.names} == before
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_an_update_that_fails_on_the_last_voter_is_undone_by_one_command(four: Machines) -> None:
+    four.write_hosts(["n1", "n2", "n3"])
+    options = release_options(four)
+    succeeds(four.fleet("deploy", "--wheel", str(make_wheel(four.directory, "7.0.0")), *options))
+    before = {name: four.running(name) for name in four.names}
+    last = json.loads(succeeds(four.ringraft("status", "--json")).stdout)["leader_id"]
+    failing = make_wheel(four.directory, "7.0.1", broken_on(last))
+    assert outcome(four.fleet("update", "--wheel", str(failing), *options, "--json"))[last]["kind"] == "unhealthy"
+    assert four.running("w1") != before["w1"]
+    for _ in range(2):
+        assert str(before["w1"]) in succeeds(four.fleet("rollback")).stdout
         assert {name: four.running(name) for name in four.names} == before
 
 

@@ -57,16 +57,50 @@ async def test_an_unhealthy_node_is_rolled_back_with_its_settings_and_the_update
     assert (results["n1"].kind, results["n3"].kind, results["w1"].kind) == ("not_reached", "not_reached", None)
 
 
-async def test_a_rollback_never_targets_a_release_that_failed(fleet: FakeFleet) -> None:
-    """The rollback target is the last release that ran, not one that was tried and failed."""
+@pytest.mark.parametrize("failing", ["w1", "w3", "n2", "n3", "n1"])
+@pytest.mark.parametrize("fault", ["unhealthy", "connect", "put", "start"])
+@pytest.mark.parametrize("was_updated", [False, True], ids=["first update", "second update"])
+async def test_a_rollback_undoes_an_update_that_failed_on_any_host_and_can_be_repeated(
+    fleet: FakeFleet, failing: str, fault: str, was_updated: bool
+) -> None:
+    if was_updated:
+        await fleet.update()
+        fleet.leader = "n1"
+    before = dict(fleet.running)
+    if fault == "unhealthy":
+        fleet.unhealthy.add((failing, "1.2-bad"))
+    else:
+        fleet.faults[failing, fault] = Kind.UNREACHABLE
+    assert not (await fleet.update(release=dataclasses.replace(fleet.release, release_id="1.2-bad")))[failing].is_ok
+    fleet.faults.clear()
+    for _ in range(2):
+        fleet.done.clear()
+        results = await fleet.update(release=None)
+        assert [result for result in results.values() if not result.is_ok] == []
+        assert {name: result.facts["to"] for name, result in results.items()} == fleet.running == before
+    assert fleet.restarts == []
+
+
+async def test_a_host_out_of_reach_does_not_hold_up_a_rollback(fleet: FakeFleet) -> None:
     await fleet.update()
-    fleet.leader = "n1"  # n2 is then restarted first.
-    fleet.unhealthy.add(("n2", "1.2-bad"))
-    bad = dataclasses.replace(fleet.release, release_id="1.2-bad")
-    assert "rolled back to 1.1-new" in (await fleet.update(release=bad, options={"skips_workers": True}))["n2"].detail
-    results = await fleet.update(release=None, options={"skips_workers": True})
-    assert all(result.is_ok for result in results.values())
-    assert {fleet.running[name] for name in ("n1", "n2", "n3")} == {OLD}
+    fleet.faults["w2", "connect"] = Kind.UNREACHABLE
+    results = await fleet.update(release=None)
+    assert [name for name, result in results.items() if not result.is_ok] == ["w2"]
+    assert [name for name, release in fleet.running.items() if release != OLD] == ["w2"]
+
+
+async def test_a_rollback_can_name_its_release(fleet: FakeFleet) -> None:
+    await fleet.update()
+    await fleet.update(release=dataclasses.replace(fleet.release, release_id="1.2-newer"))
+    assert (await fleet.update(release=None, back_to="0.9"))["n1"].detail == Naming("--to", "0.9", OLD, NEW)
+    assert (await fleet.update(release=None, back_to="1."))["n1"].detail == Naming("several", OLD, NEW)
+    assert all(result.is_ok for result in (await fleet.update(release=None, back_to="1.0")).values())
+    assert set(fleet.running.values()) == {OLD}
+
+
+async def test_a_fleet_that_was_never_updated_has_no_way_back(fleet: FakeFleet) -> None:
+    results = await fleet.update(release=None)
+    assert (results["n1"].detail, fleet.restarts) == (Naming("no previous release", OLD), [])
 
 
 @pytest.mark.parametrize("verb", ["switch", "configure", "start"])
@@ -88,11 +122,12 @@ async def test_a_failed_rollback_is_reported(fleet: FakeFleet) -> None:
 
 async def test_no_voter_is_stopped_while_another_is_down(fleet: FakeFleet) -> None:
     fleet.running["n3"] = None
-    results = await fleet.update()
-    # n2 is restarted first. With n3 down, that would lose the majority.
+    results = await fleet.update(nodes=["n1", "n2"])
     assert results["n2"].kind == "quorum"
     assert "n3 is down or behind" in results["n2"].detail
     assert fleet.running["n2"] == OLD
+    await fleet.update(options={"skips_workers": True})
+    assert fleet.restarts == ["n3", "n2", "n1"], "the voter that is down goes first"
 
 
 async def test_no_voter_is_stopped_while_another_is_behind(fleet: FakeFleet) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.scratch import scratch_directory
 from ringraft.cli.fleet.release import RELEASE, release_of, release_options_in
 from ringraft.cli.fleet.secret_file import check_secret, default_file, new_secret, read_secret, write_secret
 from ringraft.cli.fleet.shared import (
@@ -119,8 +119,8 @@ async def update(
         raise click.UsageError(f"--settings-only keeps each machine's release; remove it, or {', '.join(named)}")
     pace, secret = read_pace(given), read_secret(secret_file)
     hosts = [host for host in shared.hosts if not pace.skips(host)]
-    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
-        release = None if settings_only else await release_of(given, Path(workspace))
+    with scratch_directory() as workspace:
+        release = None if settings_only else await release_of(given, workspace)
         release_id = release.release_id if release else None
         signed = certificates(tls_directory, insecure_transport)
         plan = Deployment(shared.cluster, release, secret, health_s, configures, signed)
@@ -171,24 +171,31 @@ async def _outdated(shared: FleetOptions, pool: HostPool, hosts: Sequence[Host],
     show_default=True,
     help="Seconds that the voters may take to catch up.",
 )
+@click.option("--to", "back_to", metavar="RELEASE", help="Go to this installed release. The start of its id is enough.")
 @options(SECURITY_AND_HEALTH[-1:])
 @fleet_command
-async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, health_s: float) -> int:
-    """Return all nodes to their previous release.
+async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, back_to: str | None, health_s: float) -> int:
+    """Undo the last update, also one that stopped half way.
 
+    Each node that runs the update's release returns to the one that it ran before. A second rollback changes nothing.
     Nodes are restarted in the same order as in an update. No node is stopped if a previous release could not start.
 
     \b
     Examples:
       ringraft fleet rollback --hosts hosts.yaml
+      ringraft fleet rollback --hosts hosts.yaml --to 0.5.0
     """
     from ringraft.fleet.deploy import Deployment
     from ringraft.fleet.update import Update, UpdateOptions
 
     plan = Deployment(shared.cluster, None, None, health_s, configures=False)
     async with shared.pool() as pool:
-        results = await Update(pool, shared.hosts, plan, UpdateOptions(batch_size, settle_s=settle_s), holder()).run()
-    return report_results(shared, results)
+        pace = UpdateOptions(batch_size, settle_s=settle_s)
+        going_back = Update(pool, shared.hosts, plan, pace, holder(), back_to=back_to)
+        results = await going_back.run()
+    if going_back.undone and all(result.is_ok and result.facts["is_current"] for result in results):
+        echo_err(f"no node runs {going_back.undone}, the release of the last update; --to goes further back")
+    return report_results(shared, results, undone=going_back.undone)
 
 
 @click.command("rotate-secret")

@@ -6,6 +6,6 @@ modify the installation directory (the prefix) hold a lock, so only one runs at 
 
 The prefix holds ``releases/ID`` (one virtual environment each, complete once it has ``release.json``), the symbolic
 links ``current`` and ``previous``, ``etc``, ``data``, ``logs``, ``incoming`` (uploaded files), ``node.pid``,
-``loaded.json`` (what the running node read from ``etc``), and ``restored`` (the hash of the backup that
-``data`` was restored from).
+``loaded.json`` (what the running node read from ``etc``), ``update.json`` (the newest update that was tried), and
+``restored`` (the hash of the backup that ``data`` was restored from).
 """

@@ -8,6 +8,7 @@ import re
 import subprocess
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
 
@@ -48,6 +49,7 @@ class Prefix:
         self.releases = self.prefix / "releases"
         self.current = self.prefix / "current"
         self.previous = self.prefix / "previous"
+        self.update_note = self.prefix / "update.json"
         self.etc = self.prefix / "etc"
         self.authority = self.etc / "ca.pem"  # If this file exists, the node uses TLS.
         self.release_key = self.etc / "release.pub"  # If this file exists, only releases signed with it are installed.
@@ -61,6 +63,28 @@ class Prefix:
             return os.path.basename(os.readlink(link))
         except FileNotFoundError:
             return None
+
+    def last_update(self) -> dict[str, Any] | None:
+        """Return the newest update that was tried here: its releases ``from`` and ``to``, and its time ``at_s``."""
+        current = self.linked(self.current)
+        try:
+            noted: dict[str, Any] = json.loads(self.update_note.read_text("utf-8"))
+        except (FileNotFoundError, ValueError):
+            return self._update_of_links()
+        return noted if current in (noted["from"], noted["to"]) else self._update_of_links()
+
+    def _update_of_links(self) -> dict[str, Any] | None:
+        """Deployments and updates by older releases leave no note. The release installed later is ``to``."""
+        linked = [self.linked(self.previous), self.linked(self.current)]
+        installed = sorted(
+            ((self.releases / release / "release.json").stat().st_mtime, release)
+            for release in linked
+            if release is not None and self.is_finished(release)
+        )
+        if len(installed) < 2:
+            return None
+        (_, older), (at_s, newer) = installed
+        return {"from": older, "to": newer, "at_s": at_s}
 
     def is_finished(self, release: str) -> bool:
         return (self.releases / release / "release.json").is_file()

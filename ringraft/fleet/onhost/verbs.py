@@ -68,6 +68,7 @@ def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         "address": params["connection"].split()[2] if params["connection"] else None,
         "current": here.linked(here.current),
         "previous": here.linked(here.previous),
+        "last_update": here.last_update(),
         "releases": releases,
         "command_versions": {release: here.command_version(release) for release in releases},
         "pid": pid,
@@ -98,6 +99,14 @@ def configure(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     return {"changed": changed, "earlier": earlier}
 
 
+def note_update(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
+    """Record that an update to another release begins, so that a rollback can undo it however far it gets."""
+    current = here.linked(here.current)
+    if current not in (None, params["release"]):
+        write(here.update_note, json.dumps({"from": current, "to": params["release"], "at_s": params["at_s"]}), 0o644)
+    return {}
+
+
 def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Point the symbolic link ``current`` to another release, and the link ``previous`` to the old one."""
     release, earlier = params["release"], here.linked(here.current)
@@ -111,10 +120,7 @@ def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 
 
 def revert(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
-    """Restore the links ``current`` and ``previous`` after a failed update.
-
-    A later rollback then does not return to the failed release.
-    """
+    """Restore the links ``current`` and ``previous`` after a failed update."""
     if not here.is_finished(params["release"]):
         raise Refused("no_release", f"release {params['release']} is not installed in {here.prefix}")
     link(here.current, os.path.join("releases", params["release"]))
@@ -286,6 +292,7 @@ VERBS = {
     "probe": probe, "install": install, "restore": restore, "configure": configure, "switch": switch, "revert": revert,
     "start": start, "stop": stop, "health": health, "ask": ask, "prune": prune, "stage_files": stage_files,
     "settings": settings, "try_settings": try_settings, "compare_secret": compare_secret, "open_prefix": open_prefix,
+    "note_update": note_update,
 }  # fmt: skip
 READS = frozenset({"probe", "health", "ask", "settings", "try_settings", "compare_secret"})
 
