@@ -17,7 +17,7 @@ from typing import Final, cast
 
 from aiohttp import web
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import PeerBehind, PeerError, ask_voter
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.service import Service
 from ringraft.api.training.elo_sync import EloSync
@@ -223,6 +223,8 @@ async def poll_voter(call: Call, node_id: str, sources: Sequence[str], keepers: 
     try:
         async with asyncio.timeout(max(2 * ANSWER_S, call.left_s() / 2)):
             answer = await ask_voter(call.service, node_id, PATH, {}, {"sources": sources, "keepers": keepers})
+    except PeerBehind:
+        return {"node_id": node_id, "part": "archive", "share": 0.0, "fault": None}
     except PEER_FAULTS as fault:
         return {"node_id": node_id, "part": "archive", "share": 0.0, "fault": str(fault) or "it does not answer"}
     return cast(HandoverProgress, answer)["copying"]

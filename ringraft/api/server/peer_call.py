@@ -13,10 +13,15 @@ from ringraft.auth.principals import Principal, Role
 
 REQUEST_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
+DETAIL_CHARS_MAX: Final = 300
 
 
 class PeerError(Exception):
     """A voter did not return a usable response."""
+
+
+class PeerBehind(PeerError):
+    """A voter cannot answer yet, because it is starting or has not caught up with the log."""
 
 
 async def ask_voter(
@@ -57,6 +62,9 @@ async def ask_voter(
         body = json.loads(raw)
     except (ValueError, RecursionError):
         body = None
-    if answer.status != 200 or not isinstance(body, dict):
+    if not isinstance(body, dict):
         raise PeerError(f"{node_id} returned an unusable response (status {answer.status})")
+    if answer.status != 200:
+        kind = PeerBehind if body.get("code") in ("conflict", "starting") else PeerError
+        raise kind(f"{node_id} refused with status {answer.status}: {str(body.get('detail'))[:DETAIL_CHARS_MAX]}")
     return body
