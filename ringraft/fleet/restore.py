@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import tarfile
-import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.scratch import scratch_directory
 from ringraft.fleet.deploy import INSTALL_S, Deployment, stage
 from ringraft.fleet.drift import data_dir
 from ringraft.fleet.fanout import HostPool, Result
@@ -86,13 +86,13 @@ async def _send_files(
         name = hashlib.sha256("\n".join(batch).encode()).hexdigest()
         if name not in known["batches"]:
             pool.report(host.name, f"copying files, part {number} of {len(batches)}")
-            with tempfile.NamedTemporaryFile(prefix="ringraft-files-") as archive:
-                await asyncio.to_thread(_pack, directory, batch, archive.name)
-                await remote.put(Path(archive.name), f"{pool.prefix}/incoming/{name}.tar")
+            with scratch_directory() as scratch:
+                await asyncio.to_thread(_pack, directory, batch, scratch / "files.tar")
+                await remote.put(scratch / "files.tar", f"{pool.prefix}/incoming/{name}.tar")
             await remote.call("stage_files", timeout_s=INSTALL_S, batch=name, **restore)
 
 
-def _pack(directory: Path, paths: Sequence[str], target: str) -> None:
+def _pack(directory: Path, paths: Sequence[str], target: Path) -> None:
     with tarfile.open(target, "w", dereference=True) as archive:
         for path in paths:
             archive.add(directory / path, path)

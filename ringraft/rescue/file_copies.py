@@ -11,13 +11,13 @@ import errno
 import fcntl
 import os
 import shutil
-import tempfile
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from ringraft.base.filenames import FileName
+from ringraft.base.scratch import scratch_directory
 from ringraft.client.transfer import hash_file
 from ringraft.data.store import CHUNK_BYTES, NAMES, NoSuchFile, Store, StoreError
 from ringraft.rescue.generation import RescueRefused
@@ -110,10 +110,9 @@ class FileCopies:
     def named(self, sha256: str) -> Iterator[Path]:
         """A temporary path of the file that has its original name."""
         name = self.store.name(sha256)
-        with tempfile.TemporaryDirectory(prefix="ringraft-file-") as scratch:
-            (link := Path(scratch, sha256 if name is None else name.text)).symlink_to(
-                self.store.path(sha256).absolute()
-            )
+        with scratch_directory() as scratch:
+            link = scratch / (sha256 if name is None else name.text)
+            link.symlink_to(self.store.path(sha256).absolute())
             yield link
 
     def paths(self, files: Iterable[str]) -> list[str]:

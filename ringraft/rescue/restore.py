@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import secrets
 import sqlite3
-import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from ringraft.archive.store import ARCHIVE_FILE, fill, mark_restored
 from ringraft.base.approval import approve_restored
 from ringraft.base.cluster_id import base_of, full_id
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
+from ringraft.base.scratch import scratch_directory
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.rescue.backup import (
     ITEMS_FORMAT,
@@ -101,8 +101,8 @@ def restore(
     founded = founding_id(formation_id) if full_id(base_id, founding_id(formation_id)) != base_id else None
     identity = Identity(base_id, node_id, secrets.token_hex(16), incarnation, founded)
     data_dir.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-restoring-", dir=data_dir.parent) as scratch:
-        unfinished = Path(scratch) / "data"
+    with scratch_directory(data_dir.parent) as scratch:
+        unfinished = scratch / "data"
         directory = DataDirectory.open(unfinished)
         write_log(unfinished, machine, term=max(1, verified.head.term))
         archived = _restore_archive(path, verified, unfinished / ARCHIVE_FILE)

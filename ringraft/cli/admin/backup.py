@@ -6,7 +6,6 @@ import asyncio
 import logging
 import os
 import shlex
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from ringraft.base.scratch import scratch_directory
 from ringraft.base.store_url import SCHEME
 from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup, stored_backups, voter_settings
 from ringraft.cli.support.connect import Target, cluster_command
@@ -135,8 +135,7 @@ async def create(
     require_path(file.parent, kind="directory", code=ExitCode.ERROR)
     with reported_errors(), ExitStack() as stack:
         copies = None if files_dir is None else stack.enter_context(FileCopies.for_writing(files_dir))
-        unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
-        stack.callback(unfinished.unlink, missing_ok=True)
+        unfinished = stack.enter_context(scratch_directory(file.parent)) / file.name
         verified = await _fetch(target, unfinished, params)
         wanted, files = await backup_files.Wanted.of(unfinished), None
         if copies is not None:
@@ -241,7 +240,7 @@ def inspect(
         print_fields(
             [("checksums", "all correct"), *_view(name, verified).items(), ("refers_to", wanted.described()), *found]
         )
-        for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
+        for heading, counts in (("^STATE", view["by_state"]), ("^TYPE", view["by_type"])):
             if counts:
                 echo()
                 print_table((heading, "ITEMS#"), sorted(counts.items()))
@@ -349,8 +348,8 @@ def _say_restored(done: Restored, files: Restore, *, is_from_store: bool) -> Non
 
 @contextmanager
 def _backup(source: str, endpoint: str | None, credentials_file: Path | None) -> Iterator[tuple[Path, str]]:
-    with tempfile.TemporaryDirectory(prefix="ringraft-backup-") as scratch:
-        yield asyncio.run(local_backup(source, Path(scratch), endpoint, credentials_file))
+    with scratch_directory() as scratch:
+        yield asyncio.run(local_backup(source, scratch, endpoint, credentials_file))
 
 
 def _view(file: Path | str, verified: VerifiedBackup) -> dict[str, Any]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.scratch import scratch_directory
 from ringraft.base.store_url import SCHEME
 from ringraft.cli.admin.stored_backup import local_backup
 from ringraft.cli.fleet.first_steps import check_context_name, first_steps
@@ -83,8 +83,8 @@ async def deploy_command(
     _check_backup(shared, backup, files_dir)
     check_context_name(context_name, shared.cluster)
     named = read_secret(secret_file)
-    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
-        release = await release_of(source, Path(workspace))
+    with scratch_directory() as workspace:
+        release = await release_of(source, workspace)
         async with shared.pool() as pool:
             one_way = await _one_way_steps(shared, pool, release)
             if dry_run:
@@ -97,7 +97,7 @@ async def deploy_command(
             signed = certificates(tls_directory, insecure_transport)
             plan = Deployment(shared.cluster, release, secret.text, health_s, not skip_config_sync, signed)
             if backup is not None:
-                restored = await _restore(pool, plan, backup, files_dir, Path(workspace))
+                restored = await _restore(pool, plan, backup, files_dir, workspace)
                 if not all(result.is_ok for result in restored):
                     echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
                     return report_results(shared, restored, release=release.release_id)
@@ -210,8 +210,8 @@ async def repair(
     from ringraft.fleet.rollout import coverage_percent
 
     read_secret(secret_file)
-    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
-        release = None if check_only else await release_of(source, Path(workspace))
+    with scratch_directory() as workspace:
+        release = None if check_only else await release_of(source, workspace)
         number = 0
         not_restarted: dict[str, Result] = {}
         while True:

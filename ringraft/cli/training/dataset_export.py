@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.atomic_file import write_durably
+from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err
 from ringraft.client import ApiError, Client, artifacts
@@ -114,7 +114,7 @@ class _Export:
 
     async def state(self, files: list[str]) -> bool:
         """Download and unpack the trainer's state. Returns False if no node has one of its files."""
-        with tempfile.TemporaryDirectory(dir=self._to, prefix=".state-") as scratch:
+        with scratch_directory(self._to) as scratch:
             store, unpacked = Store(Path(scratch, "files"), free_bytes_min=0), Path(scratch, STATE)
             for sha256 in files:
                 if await self._get(sha256, store.path(sha256)) is None:

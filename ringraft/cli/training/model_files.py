@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ringraft.base import packed_directory
 from ringraft.base.filenames import safe_name
+from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client import Client
 from ringraft.client.transfer import get_file, put_file
@@ -19,7 +20,7 @@ async def put_model(client: Client, path: Path) -> str:
     """Upload a model, and return its SHA-256. Raises CommandFailed, ClientError, OSError."""
     if not await asyncio.to_thread(path.is_dir):
         return await put_file(client, path)
-    with tempfile.TemporaryDirectory(prefix="ringraft-model-") as scratch:
+    with scratch_directory() as scratch:
         name = safe_name((await asyncio.to_thread(path.resolve)).name) or "model"
         archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
         try:
@@ -32,8 +33,8 @@ async def put_model(client: Client, path: Path) -> str:
 async def get_model(client: Client, sha256: str, to: Path) -> Path:
     """Download a model into ``to`` under its own name, and return its path. Raises as ``put_model`` does."""
     await asyncio.to_thread(to.mkdir, parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=to, prefix=".ringraft-") as scratch:
-        return await asyncio.to_thread(_place, await get_file(client, sha256, Path(scratch)), to)
+    with scratch_directory(to) as scratch:
+        return await asyncio.to_thread(_place, await get_file(client, sha256, scratch), to)
 
 
 def _place(path: Path, to: Path) -> Path:
