@@ -24,7 +24,7 @@ def audit() -> None:
 commands = Commands(Admin, audit)
 commands.read(
     "list", Admin.audit, "List administrative requests, newest first.",
-    Rows("items", {"WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
+    Rows("items", {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
                    "DETAIL~": "detail"}, "the audit log is empty"),
     example="audit list --limit 10",
     options=[click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True,

@@ -78,7 +78,7 @@ def _show(found: DirectoryContent) -> None:
     print_fields((name, value) for name, value in _view(found).items() if not isinstance(value, dict))
     if found.items:
         echo()
-        print_table(("STATE", "ITEMS#"), sorted(found.items.items()))
+        print_table(("^STATE", "ITEMS#"), sorted(found.items.items()))
     beyond = found.last_index - found.commit_index
     echo_err(f"The log ends at index {found.last_index}, and is known to be committed up to {found.commit_index}.")
     if beyond:

@@ -15,7 +15,7 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import ago, echo_err, render
+from ringraft.cli.support.output import ago, echo_err, printed, render
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.client.admin import Admin
 
@@ -105,7 +105,7 @@ async def create(
     if out is not None:
         # As a script, the line passes its arguments on.
         _write_token(out, f'{text} "$@"' if as_command else text, answer["token_id"])
-    render({**answer, **(shown if out is None else dict.fromkeys(shown))}, "" if out else lambda _: print(text))
+    render({**answer, **(shown if out is None else dict.fromkeys(shown))}, "" if out else printed(text))
     until = f" until {answer['expires_at']}" if answer["expires_at"] else ""
     echo_err(
         f"token {answer['token_id']} is valid{until}"

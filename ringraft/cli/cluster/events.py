@@ -15,7 +15,7 @@ from ringraft.base.credentials import read_credentials
 from ringraft.base.topics import link, page_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo, echo_err, render
+from ringraft.cli.support.output import echo, echo_err, print_ids, render, wants_ids
 from ringraft.cli.support.request import Answer
 from ringraft.client import ApiError, Unreachable
 from ringraft.client.items import LONG_POLL_S
@@ -224,5 +224,8 @@ async def _page(
 
 
 def _print(event: Answer) -> None:
+    if wants_ids():
+        print_ids([event["seq"]])
+        return
     about = "  ".join(f"{name}={value}" for name, value in event["data"].items() if value is not None)
     echo(f"{event['at']}  {event['type']:<22} {about}")

@@ -208,7 +208,7 @@ def demo(
             report = asyncio.run(_interruptible(_play(plan, directory)))
     finally:
         directory.close()
-    render(report.to_json(), lambda _: print_table(("MEASURE", "!VALUE"), report.rows()))
+    render(report.to_json(), lambda _: print_table(("^MEASURE", "!VALUE"), report.rows()))
     return ExitCode.OK if report.is_correct else ExitCode.ERROR
 
 

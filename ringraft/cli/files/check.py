@@ -65,7 +65,7 @@ def _print(found: Mapping[str, Any], *, lacks_store: bool) -> None:
     if not found["missing"]:
         echo_err(f"the state refers to {plural(found['checked'], 'file')}, and none is missing")
     else:
-        print_table(("!NEEDED AS", "FILES#", "!FIRST SHA-256"), _rows(found["items"]))
+        print_table(("^!NEEDED AS", "FILES#", "=!FIRST SHA-256"), _rows(found["items"]))
         if found["references"] > len(found["items"]):
             echo_err(f"the table covers the first {len(found['items'])} of {found['references']} references")
         echo_err(f"missing: {found['missing']} of {plural(found['checked'], 'file')} that the state refers to")

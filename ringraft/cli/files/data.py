@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from ringraft.cli.files import check, transfer
-from ringraft.cli.support.output import ago, echo_err, format_duration, plural
+from ringraft.cli.support.output import ago, echo, echo_err, format_duration, plural, print_ids
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
@@ -30,14 +30,16 @@ data.add_command(check.check)
 
 
 def _print_places(found: Answer) -> None:
-    print("\n".join([*found["nodes"], *["(store)"] * found.get("is_in_store", False)]))
+    print_ids(found["nodes"])
+    if found.get("is_in_store"):
+        echo("(store)")
     echo_err(f"{size(found['size_bytes'])}{', pinned' if found['is_pinned'] else ''}")
 
 
 def _print_plan(found: Answer) -> None:
     rows = [("copy", one["sha256"], size(one["size_bytes"]), f"{one['from']} → {one['to']}") for one in found["copies"]]
     rows += [(one["why"], one["sha256"], size(one["size_bytes"]), one["at"]) for one in found["removals"]]
-    print_table(("ACTION", "!SHA-256", "SIZE#", "NODES"), rows, empty="nothing to copy or remove")
+    print_table(("^ACTION", "=!SHA-256", "SIZE#", "NODES"), rows, empty="nothing to copy or remove")
     echo_err(
         f"{found['copies_count']} copies ({size(found['copies_bytes'])}), {found['removals_count']} removals "
         f"({size(found['removals_bytes'])}); {found['lacking']} files have too few copies, "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ringraft.cli.support.output import echo, echo_err, format_duration, printed, render
+from ringraft.cli.support.output import echo, echo_err, format_duration, render
 from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
@@ -91,6 +91,6 @@ def print_results(results: Sequence[Result], *, more: Mapping[str, Any], warning
     render(
         {"hosts": [result.as_json() for result in results], **more, "warnings": list(warnings)},
         lambda _: print_table(RESULTS, rows),
-        printed(f"{sum(result.is_ok for result in results)} of {len(results)} succeeded"),
+        lambda _: echo(f"{sum(result.is_ok for result in results)} of {len(results)} succeeded"),
     )
     _print_advice(results, warnings)

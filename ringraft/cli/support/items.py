@@ -22,6 +22,7 @@ from ringraft.cli.support.output import (
     output_format,
     output_options,
     print_fields,
+    print_ids,
 )
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
@@ -137,8 +138,7 @@ async def explaining_delay(client: Client, work_ids: Sequence[str], group: str |
 def print_items(found: Sequence[Item], *, quiet: bool = False) -> None:
     """Print a table of the items, or only their ids."""
     if quiet:
-        for item in found:
-            print(item["work_id"])
+        print_ids(item["work_id"] for item in found)
         return
     print_table(COLUMNS, map(_row, found), empty="no work items")
 

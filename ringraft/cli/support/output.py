@@ -34,6 +34,8 @@ COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")
 UNINDENTED_LINE = re.compile(r"\n\S")
 C1_CONTROLS = {code: f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
 """DEL and the C1 control characters. JSON does not escape them, but some terminals interpret them."""
+ID_FIELDS = ("work_id", "id", "campaign_id", "schedule_id", "token_id", "sha256", "dataset", "name")
+"""With ``-o id``, an answer whose views print no id is represented by the first of these fields that it has."""
 
 
 class OutputFormat(StrEnum):
@@ -46,7 +48,7 @@ class OutputFormat(StrEnum):
     JSON = "json"
     YAML = "yaml"
     ID = "id"
-    """The first column only, for use as the arguments of another command."""
+    """Only ids, one a line, for use as the arguments of another command. All else goes to stderr."""
     CSV = "csv"
     """Every column of a command's tables. What it prints beside them goes to stderr."""
 
@@ -59,6 +61,8 @@ class OutputOptions:
     has_headings: bool = True
     csv_tables: list[str] | None = None
     """While ``render`` runs with ``-o csv``: the tables of its views so far."""
+    ids: list[str] | None = None
+    """While ``render`` runs with ``-o id``: the ids of its views so far."""
 
     @property
     def is_document(self) -> bool:
@@ -85,6 +89,10 @@ def wants_csv() -> bool:
     return output_format() is OutputFormat.CSV
 
 
+def wants_ids() -> bool:
+    return output_format() is OutputFormat.ID
+
+
 def wants_document() -> bool:
     """Whether the output is JSON or YAML. Only a command that then asks the cluster for something else needs this."""
     return output_options().is_document
@@ -107,7 +115,7 @@ def with_output_options(function: Command) -> Command:
         "--output",
         type=click.Choice([one.value for one in OutputFormat]),
         metavar="FORMAT",
-        help="table (default), wide (nothing hidden or shortened), id (first column only), csv, json or yaml.",
+        help="table (default), wide (nothing hidden or shortened), id (only ids), csv, json or yaml.",
     )
     json_option = click.option("--json", "is_json", is_flag=True, help="Same as -o json.")
     header_option = click.option("--no-header", is_flag=True, help="Omit table headings.")
@@ -188,8 +196,33 @@ def render(answer: T, *views: str | Callable[[T], object]) -> None:
     elif output_format() is OutputFormat.CSV:
         with _only_tables_on_stdout():
             _show(answer, views)
+    elif wants_ids():
+        _show_ids(answer, views)
     else:
         _show(answer, views)
+
+
+def _show_ids(answer: T, views: Iterable[str | Callable[[T], object]]) -> None:
+    """Print the ids of the views on stdout, and their other output on stderr."""
+    ids: list[str] = []
+    output_options().ids = ids
+    try:
+        with redirect_stdout(sys.stderr):
+            _show(answer, views)
+    finally:
+        output_options().ids = None
+    if not ids and isinstance(answer, dict):
+        ids = [answer[name] for name in ID_FIELDS if answer.get(name)][:1]
+    print_ids(ids)
+
+
+def print_ids(ids: Iterable[object]) -> None:
+    """Print ids, hashes or paths on stdout, one a line. They are all that ``-o id`` prints there."""
+    lines = [str(one) for one in ids]
+    if (collected := output_options().ids) is not None:
+        collected += lines
+    elif lines:
+        echo(*lines)
 
 
 @contextmanager
@@ -220,8 +253,8 @@ def games_in_files(done: Any) -> str:
 
 
 def printed(text: object) -> Callable[[Any], None]:
-    """The view that prints ``text`` on stdout."""
-    return lambda _: echo(str(text))
+    """The view that prints an id, a hash or a path on stdout."""
+    return lambda _: print_ids([text])
 
 
 def print_json(value: Any) -> None:

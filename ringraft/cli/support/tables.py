@@ -12,6 +12,8 @@ A column is described by its heading and optional markers:
     is hidden before the other columns.
 ``+CONFIG``
     appears only with ``-o wide`` and ``-o csv``.
+``^WHEN``, ``=NODE``
+    ``-o id`` prints the first column. If that holds no ids, it is marked ``^``, and another one may be marked ``=``.
 
 When a table is too wide, free text is shortened first. Then whole columns are hidden: empty ones, those marked ``?``,
 the others from right to left, and free text last. A line under the table names them. Output to a file or a pipe, and
@@ -33,6 +35,7 @@ from ringraft.cli.support.output import (
     escape_controls,
     is_terminal,
     output_options,
+    print_ids,
     stdout_console,
     wants_everything,
 )
@@ -66,7 +69,7 @@ class Heading(NamedTuple):
     def of(cls, spec: str | Heading) -> Heading:
         if isinstance(spec, Heading):
             return spec
-        text = spec.lstrip("+!?").rstrip("#~")
+        text = spec.lstrip("+!?^=").rstrip("#~")
         return cls(text, spec.replace(text, "", 1))
 
 
@@ -98,13 +101,18 @@ class Table:
         self._has_headings = options.has_headings
         self._is_csv = options.format is OutputFormat.CSV
         self._rows = list(rows)
-        shown = [0] if options.format is OutputFormat.ID else range(len(columns))
         headings = list(map(Heading.of, columns))
+        self._ids = self._ids_in(headings) if options.format is OutputFormat.ID else None
         self._columns = [
-            self._column(headings[index], index)
-            for index in shown
-            if wants_everything() or "+" not in headings[index].markers
+            self._column(heading, index)
+            for index, heading in enumerate(headings)
+            if wants_everything() or "+" not in heading.markers
         ]
+
+    def _ids_in(self, headings: Sequence[Heading]) -> list[Any]:
+        marked = (index for index, heading in enumerate(headings) if "=" in heading.markers)
+        index = next(marked, None if "^" in headings[0].markers else 0)
+        return [] if index is None else [row[index] for row in self._rows if row[index] not in (None, "")]
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -157,6 +165,9 @@ class Table:
 
         if self._is_csv:
             self._print_csv()
+            return
+        if self._ids is not None:
+            print_ids(self._ids)
             return
         widths = self._fit(options.max_width)
         if self._has_headings:

@@ -89,7 +89,7 @@ def _print_dataset(found: Answer) -> None:
     parts = [("all", found), ("window", found["window"])]
     parts += [("excluded", found["excluded"])] if found.get("exclusions") else []
     rows = [(part, one["games"], one["rows"], one["files"], size(one["bytes"])) for part, one in parts]
-    print_table(("PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
+    print_table(("^PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
     if found.get("exclusions"):
         echo()
         EXCLUSIONS(found)
@@ -99,7 +99,7 @@ def _print_dataset(found: Answer) -> None:
 
 EXCLUSIONS = Rows(
     "exclusions",
-    {"!EXCLUDED": exclusions.flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": exclusions.reason},
+    {"^!EXCLUDED": exclusions.flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": exclusions.reason},
 )
 
 

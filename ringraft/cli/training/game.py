@@ -13,7 +13,7 @@ import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_params, games_option, param_option
-from ringraft.cli.support.output import echo_err, log_text, plural, printed, render, with_output_options
+from ringraft.cli.support.output import echo, echo_err, log_text, plural, render, with_output_options
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_registry
 
@@ -65,7 +65,7 @@ def init(directory: Path, name: str) -> None:
     quoted = shlex.quote(str(directory))
     render(
         {"name": name, "directory": str(directory), "files": list(TEMPLATE_FILES)},
-        printed(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}"),
+        lambda _: echo(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}"),
         f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}",
         f"  ringraft loop start {name} --wait",
     )
@@ -100,7 +100,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
         rows = [
             (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
         ]
-        print_table(("STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
+        print_table(("^STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
         for step in report.steps:
             if step.state != "ok":
                 echo_err(f"{step.state}: {step.name}: {step.detail}")

@@ -11,7 +11,7 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import ago, echo_err, plural, printed, render, transfer_bar
+from ringraft.cli.support.output import ago, echo, echo_err, plural, render, transfer_bar
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
 from ringraft.cli.training.agents import short_agent
@@ -88,7 +88,7 @@ async def add(target: Target, directory: Path) -> None:
         hint = f"the new items of {', '.join(loops)} run this version"
     render(
         {**added, "files": bundle.files, "size_bytes": bundle.size_bytes},
-        printed(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})"),
+        lambda _: echo(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})"),
         hint,
     )
 

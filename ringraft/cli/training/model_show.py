@@ -13,7 +13,17 @@ from ringraft.base.outcomes import verdict_text
 from ringraft.base.run_name import RunName
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import ago, plural, print_fields, printed, render, transfer_bar, wants_document
+from ringraft.cli.support.output import (
+    ago,
+    plural,
+    print_fields,
+    print_ids,
+    printed,
+    render,
+    transfer_bar,
+    wants_document,
+    wants_ids,
+)
 from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.run_argument import config_of, run_argument
 from ringraft.cli.support.watch import watchable
@@ -53,16 +63,20 @@ async def show(target: Target, run: RunName) -> None:
     models = Models(target.client)
     named = await models.named(str(run))
     page = await models.details(named["config"], first=run.generation, limit=1)
-    render({"config": page["config"], **page["items"][0]}, _print_generation)
+    render({"config": page["config"], **page["items"][0]}, _print_model if wants_ids() else _print_generation)
 
 
 async def _show_run(client: Client, config: str) -> None:
     run = await Models(client).get(config)
     progress: Mapping[str, Any] = {}
-    if not wants_document():
+    if not wants_document() and not wants_ids():
         with suppress(ClientError):
             progress = await Ratings(client).progress(run["config"])
-    render(run, lambda _: _print_run(run, progress))
+    render(run, _print_model if wants_ids() else lambda _: _print_run(run, progress))
+
+
+def _print_model(row: Answer) -> None:
+    print_ids([row["model"]] if row["model"] else [])
 
 
 def _print_run(run: Answer, progress: Answer) -> None:

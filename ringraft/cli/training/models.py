@@ -16,7 +16,16 @@ from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
-from ringraft.cli.support.output import OutputFormat, ago, count_bar, echo_err, output_format, render, wants_document
+from ringraft.cli.support.output import (
+    OutputFormat,
+    ago,
+    count_bar,
+    echo_err,
+    output_format,
+    printed,
+    render,
+    wants_document,
+)
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, config_of, given_twice, model_of, run_argument
@@ -161,7 +170,7 @@ async def download(target: Target, run: RunName, to: Path) -> None:
     sha256 = await _named(target.client, run)
     with local_files():
         path = await get_model(target.client, sha256, to)
-    render({"model": sha256, "path": str(path)}, lambda _: click.echo(path))
+    render({"model": sha256, "path": str(path)}, printed(path))
 
 
 async def _named(client: Client, run: RunName) -> str:

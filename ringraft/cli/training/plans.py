@@ -303,7 +303,7 @@ tournament = group_of(Kind(
     "hex8 'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
     {"GAME": "board_type", "FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
-    (Rows("standings", {"RANK#": "rank", "!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
+    (Rows("standings", {"^RANK#": "rank", "=!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
                         "WON#": "won", "+BUCHHOLZ#": "buchholz"}),),
     needs_game=False,
 ))  # fmt: skip
@@ -313,6 +313,6 @@ cmaes = group_of(Kind(
     "generations=20 population=8",
     lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
     {"GAME": "board_type", "GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
-    (Rows("history", {"BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
+    (Rows("history", {"^BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
     form="[GAME]", needs_game=False,
 ))  # fmt: skip

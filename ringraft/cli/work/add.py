@@ -10,7 +10,7 @@ import click
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import count_bar, echo_err, plural, printed, render
+from ringraft.cli.support.output import count_bar, echo_err, plural, print_ids, printed, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.work import from_file
 from ringraft.cli.work.compare import render_outcomes
@@ -107,6 +107,6 @@ async def _add_locally(client: Client, item: dict[str, Any]) -> None:
 
 def _print_ids(answers: Sequence[items.Item]) -> None:
     for answer in answers:
-        print(answer["work_id"])
+        print_ids([answer["work_id"]])
         if answer.get("status") == "exists":
             echo_err(f"{answer['work_id']} already exists")

@@ -28,8 +28,10 @@ from ringraft.cli.support.output import (
     output_options,
     plural,
     print_fields,
+    print_ids,
     render,
     wants_document,
+    wants_ids,
 )
 from ringraft.cli.support.reasons import mismatch, readable
 from ringraft.cli.support.request import Answer, Commands, Method, Rows, ask_confirmation, listed
@@ -188,7 +190,7 @@ def _print_item(item: items.Item) -> None:
             for h in item["history"]
         )
         echo()
-        print_table(("TRY#", "!NODE", "?TOKEN#", "!OUTCOME", "WHEN", "REASON~"), rows)
+        print_table(("^TRY#", "!NODE", "?TOKEN#", "!OUTCOME", "WHEN", "REASON~"), rows)
 
 
 def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
@@ -299,6 +301,8 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
             found[item["work_id"]] = item
             if wants_document():  # One line of JSON for each change, also on a terminal.
                 print(json.dumps(item, ensure_ascii=False), flush=True)
+            elif wants_ids():
+                print_ids([item["work_id"]])
             else:
                 echo("  ".join(_progress(item)))
     return items.exit_code_of(found.values())

@@ -85,7 +85,7 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
 
 
 def _print(found: LegacyQueue, added: int, existing: int, *, dry_run: bool) -> None:
-    print_table(("STATUS", "ITEMS#"), sorted(found.by_status.items()))
+    print_table(("^STATUS", "ITEMS#"), sorted(found.by_status.items()))
     for sentence in found.changed:
         echo_err(sentence)
     for status in sorted(set(found.ended.values())):

@@ -55,7 +55,7 @@ async def weights(target: Target, types: tuple[str, ...], variants: tuple[str, .
 def _print_weights(found: Answer) -> None:
     kinds = {"types": found["types"], "variants": found["configs"]}
     rows = [(kind, name, weight) for kind, by_name in kinds.items() for name, weight in by_name.items()]
-    print_table(("KIND", "!NAME", "WEIGHT#"), rows, empty="no scheduling weights are set")
+    print_table(("^KIND", "=!NAME", "WEIGHT#"), rows, empty="no scheduling weights are set")
 
 
 def _weight(word: str) -> tuple[str, int]:

@@ -18,16 +18,16 @@ from ringraft.cli.support import items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
-    OutputFormat,
     count_bar,
     echo,
     echo_err,
     log_text,
-    output_format,
     plural,
+    print_ids,
     render,
     transfer_bar,
     wants_document,
+    wants_ids,
 )
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.work import from_file
@@ -178,8 +178,8 @@ def _added(job: Job) -> dict[str, Any]:
 
 
 def _print_job(job: Job) -> None:
-    if output_format() is OutputFormat.ID or not job.is_array:
-        echo(*job.work_ids)
+    if wants_ids() or not job.is_array:
+        print_ids(job.work_ids)
     else:
         echo(job.group)
         echo_err(f"added {_name(job)}; next: ringraft work wait {_selector(job)}")
