@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
-from ringraft.games.counts import Shared
 from ringraft.responses.work import WorkItem
+from ringraft.state.training.match_counts import Shared
 from ringraft.training.ratings.pool import Summed
 from ringraft.training.ratings.results import WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.stages.results import result_of

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from ringraft.games.counts import Shared, sum_shared
+from ringraft.state.training.match_counts import Shared, sum_shared
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
 

@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeGuard
 
-from ringraft.games.counts import Shared, read_shared, shared_field
 from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
+from ringraft.state.training.match_counts import Shared, read_shared, shared_field
 
 RECORDED: Final = "elo_result"
 """The work type that records games played elsewhere. The result is in the item's config."""

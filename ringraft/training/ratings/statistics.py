@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from ringraft.games.counts import Shared, sum_shared
+from ringraft.state.training.match_counts import Shared, sum_shared
 
 Z_95: Final = 1.959963984540054
 """The two-sided 95 % quantile of the normal distribution."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ringraft.games.counts import COUNTS, void_games
 from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
+from ringraft.state.training.match_counts import COUNTS, void_games
 from ringraft.training import catalog
 from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, identity
 

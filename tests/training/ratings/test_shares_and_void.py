@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from ringraft.games.counts import count_places
+from ringraft.state.training.match_counts import count_places
 from ringraft.training.history import result_table
 from ringraft.training.ratings.fit import rate, rate_pool
 from ringraft.training.ratings.pool import Pool

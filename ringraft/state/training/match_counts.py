@@ -1,4 +1,7 @@
-"""The ``shared`` and ``void`` fields of a match's result, which say more than its wins, draws and losses."""
+"""The ``shared`` and ``void`` fields of a match's result, which say more than its wins, draws and losses.
+
+A campaign's tally is counted by these rules, so a change to them needs a command version.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any, Final
 
-from ringraft.games.arguments import GAMES_MAX, PLAYERS_MAX
-
+PLAYERS_MAX: Final = 8
+VOID_MAX: Final = 1_000_000
+"""The most void games that count for one item."""
 COUNTS: Final = ("wins", "draws", "losses")
 SHARERS: Final = range(2, PLAYERS_MAX + 1)
 """The numbers of seats that can share a first place."""
@@ -45,11 +49,12 @@ def void_games(result: Mapping[str, Any], finished: int, asked: object) -> int:
 
     A result that does not say so lacks those that were asked for and not finished.
     """
+    most = min(max(0, asked), VOID_MAX) if type(asked) is int else VOID_MAX
     for name in ("errors", "void"):
         count = result.get(name)
         if type(count) is int and count >= 0:
-            return min(count, asked if type(asked) is int and asked >= 0 else GAMES_MAX)
-    return max(0, asked - finished) if type(asked) is int else 0
+            return min(count, most)
+    return max(0, most - finished) if type(asked) is int else 0
 
 
 def count_places(places: Sequence[float | None], players: int) -> dict[str, Any]:
