@@ -116,6 +116,8 @@ class Options:
     full_load: Sequence[tuple[str, ...]] = ()
     full_load_s: float = 0.0
     """To measure self-play: the GPUs of each program that plays at the same time, and for about how long."""
+    boards: Sequence[str] = ()
+    """The boards to check. Empty means all."""
 
 
 def check(source: Path, options: Options) -> Report:
@@ -139,11 +141,13 @@ def check(source: Path, options: Options) -> Report:
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
         report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
-        report.warnings += _false_as_text(game)
+        report.warnings += _unused_board_params(game)
+        boards = [game.on_board(name) for name in options.boards or game.boards] or [game]
+        report.warnings += (warning for board in boards for warning in _false_as_text(board))
         trial = _Trial(source, root, game, options, report)
         if trial.setup():
-            for players in game.players:
-                trial.stages(players)
+            for number, (board, players) in enumerate(itertools.product(boards, game.players)):
+                trial.stages(board, players, is_first=number == 0)
     report.warnings = list(dict.fromkeys(report.warnings))
     return report
 
@@ -161,6 +165,19 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
         if name in game.stages and not wanted & game.stages[name].placeholders:
             names = " or ".join(f"{{{each}}}" for each in manifest.PLACEHOLDERS[name] if each in wanted)
             yield f"{name}.command has no {names}, so {effect}"
+
+
+def _unused_board_params(game: Manifest) -> Iterator[str]:
+    """A stage that is told nothing in which two boards differ plays the same on both."""
+    for name, declared in game.stages.items():
+        if declared.warm or name == "train":  # A trainer may read the board from its games.
+            continue
+        used = [each for each in sorted(game.board_params) if f"params.{each}" in declared.placeholders]
+        values = {board: [game.on_board(board).params[each] for each in used] for board in game.boards}
+        for first, second in itertools.combinations(game.boards, 2):
+            if values[first] == values[second]:
+                yield f"{name}.command is the same on the boards {first} and {second}; pass their {{params.NAME}} to it"
+                break
 
 
 def _false_as_text(game: Manifest) -> Iterator[str]:
@@ -250,9 +267,9 @@ class _Trial:
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
 
-    def stages(self, players: int) -> None:
-        """Run every stage, in the order of a training loop."""
-        self._players = players
+    def stages(self, game: Manifest, players: int, *, is_first: bool) -> None:
+        """Run every stage of one variant, in the order of a training loop. Only the first is measured at full load."""
+        self._game, self._players = game, players
         stages, agents = self._game.stages, self._game.agents
         self._totals = dict.fromkeys(manifest.TOTALS, 0)
         self._trained = set()
@@ -274,14 +291,19 @@ class _Trial:
             self._matches(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
-        if self._options.full_load and self._report.ok and players == self._game.players[0]:
+        if self._options.full_load and self._report.ok and is_first:
             self._report.steps.append(self._measure({"model": model} if model else {}))
 
     def _measure(self, config: Mapping[str, Any]) -> Step:
         """Play more games each round, until one lasts long enough that the programs' start counts for little."""
         declared, name, each = self._game.stages["selfplay"], self._named(FULL_LOAD), self._options.num_games
         wanted_s = min(self._options.full_load_s, (declared.timeout_s or math.inf) / 2)
-        config = {**config, "num_players": self._players, "params": self._overrides(declared)}
+        config = {
+            **config,
+            "board_type": self._game.board_type,
+            "num_players": self._players,
+            "params": self._overrides(declared),
+        }
         while True:
             self._options.on_step(f"{name}, {each} games each")
             started = time.monotonic()
@@ -336,7 +358,7 @@ class _Trial:
         """Run the train stage on the state that its last run left."""
         if not self._game.has_state:
             return self._run(name, "training", {**config, **self._totals})
-        state = self._root.resolve() / f"state-{self._players}"
+        state = self._root.resolve() / f"state-{self._game.board}-{self._players}"
         state.mkdir(exist_ok=True)
         if (result := self._run(name, "training", {**config, **self._totals, "state": str(state)})) is None:
             return None
@@ -414,7 +436,10 @@ class _Trial:
         return self._latest
 
     def _named(self, name: str) -> str:
-        return f"{name} ({self._players} players)" if len(self._game.players) > 1 else name
+        variant = [self._game.board] if self._game.board else []
+        if len(self._game.players) > 1:
+            variant.append(f"{self._players} players")
+        return f"{name} ({', '.join(variant)})" if variant else name
 
     def _overrides(self, declared: manifest.Stage) -> dict[str, Any]:
         """The values of ``--param``. A warm stage gets them with the types that they would have in game.yaml."""
@@ -434,6 +459,7 @@ class _Trial:
         self._trained |= files
         declared = self._game.stages[stage_name]
         common = {
+            "board_type": self._game.board_type,
             "num_players": self._players,
             "num_games": self._options.num_games,
             "params": self._overrides(declared),

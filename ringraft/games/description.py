@@ -56,6 +56,10 @@ class Description:
     is_agent: Callable[[str], bool] = lambda agent: True
     params: Params = field(default_factory=dict)
     """The game's parameters with their defaults."""
+    boards: Mapping[str, Params] = field(default_factory=dict)
+    """The values of parameters on each of the game's boards. The first board is the default."""
+    fixed_params: frozenset[str] = frozenset()
+    """In the description of a board, the parameters that no request may set."""
     match_params: tuple[str, ...] | None = None
     """The parameters that change how a variant's matches are played. None if the match gets all and may use any."""
     params_faults: Callable[[int | None, Params], list[str]] = lambda players, params: []
@@ -100,6 +104,11 @@ class Description:
         """Return an option of ``config`` or its default, or None if the stage's items do not get it."""
         value: int | None = config.get(name, self.defaults.get(stage, {}).get(name))
         return value if name in self.options else None
+
+
+def why_fixed(board_type: str, name: str) -> str:
+    """The error for a request that sets a parameter which belongs to the boards."""
+    return f"{name} is fixed on the board {board_type}; leave it out, or add another board to game.yaml"
 
 
 def players_of(variant: str) -> int:

@@ -6,7 +6,7 @@ import json
 import re
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_S, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
 from ringraft.base.schema import (
+    ID_CHARS_MAX,
     Anything,
     Array,
     Boolean,
@@ -33,6 +34,7 @@ from ringraft.games.description import OPTIONS, PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_fields import LOOP_FIELDS
 from ringraft.state.model import ATTEMPTS_DEFAULT
+from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.process import stopping
 
@@ -44,6 +46,9 @@ PLAYERS_MIN, PLAYERS_MAX = 2, 8
 AGENT_DEFAULT: Final = "random"
 AGENTS_MAX: Final = 64
 AGENT_CHARS_MAX: Final = 80
+BOARDS_MAX: Final = 32
+BOARD_CHARS_MAX: Final = ID_CHARS_MAX - len("_2p")
+"""Maximum length of ``GAME.BOARD``, so that the name of each of its variants is an id."""
 FAULTS_MAX: Final = 50
 """Maximum number of validation errors that are reported together."""
 
@@ -69,6 +74,12 @@ PER_ITEM: Final = ("seed", "out", *WINDOW, *TOTALS, "weights")
 _AGENT: Final = String(AGENT_CHARS_MAX, 1, r"^(?![0-9a-fA-F]{64}\Z)[A-Za-z0-9][A-Za-z0-9._-]*$", "an agent's name")
 _VARIABLE: Final = String(BYTES_MAX, 1, r"^[A-Za-z_][A-Za-z0-9_]*$", "a variable's name")
 _PARAMETER: Final = String(BYTES_MAX, 1, r"^[A-Za-z0-9_][A-Za-z0-9_.-]*$", "a parameter's name")
+_BOARD: Final = String(
+    BOARD_CHARS_MAX,
+    1,
+    rf"^(?!.*_[0-9]+p$){NAME.pattern}$",
+    "a board's name, of letters, digits, _ and -, without an ending such as _2p",
+)
 _ENV: Final = Field(
     Map(String(BYTES_MAX), VALUES_MAX, _VARIABLE),
     "Environment variables, without placeholders. The game's reach the setup and all stages; a stage's override them.",
@@ -159,6 +170,11 @@ GAME: Final = Object(
             "The defaults of `{params.NAME}`.",
             fix="write a map of name: default",
         ),
+        "boards": Field(
+            Map(Map(Anything(), VALUES_MAX, _PARAMETER), BOARDS_MAX, _BOARD),
+            "The game's boards by name, each with its values of parameters. The first is the default.",
+            fix="write one board a line, as in 'hex7: {shape: hex, size: 7}'",
+        ),
         "agents": Field(
             Array(_AGENT, AGENTS_MAX, 1, unique=True),
             f"The fixed agents that `match` knows. The first anchors the ratings. Default: `{AGENT_DEFAULT}`.",
@@ -215,6 +231,14 @@ class Stage:
 
 
 @dataclass(frozen=True, slots=True)
+class Board:
+    """The values of parameters that make one board, in the two forms that ``Manifest`` has."""
+
+    params: Mapping[str, Any]
+    spelled_params: Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
 class Manifest:
     """A validated game.yaml."""
 
@@ -239,6 +263,26 @@ class Manifest:
     """Whether it has a field or placeholder that workers of release 0.2 refuse."""
     loop: Mapping[str, Any] | None = None
     """Defaults for the fields of its loops. None without that section."""
+    boards: Mapping[str, Board] = field(default_factory=dict)
+    """By name. The first is the default."""
+    board: str = ""
+    """The board whose values ``params`` has, after ``on_board``."""
+
+    @property
+    def board_type(self) -> str:
+        """The name that items give, such as ``discs.hex7``."""
+        return f"{self.name}{BOARD_SEPARATOR}{self.board}" if self.board else self.name
+
+    @property
+    def board_params(self) -> frozenset[str]:
+        """The parameters that any board sets. No item on a board may change them."""
+        return frozenset(name for board in self.boards.values() for name in board.params)
+
+    def on_board(self, name: str) -> Manifest:
+        """Return the game as it is played on one of its boards."""
+        board = self.boards[name]
+        spelled_params = {**self.spelled_params, **board.spelled_params}
+        return replace(self, board=name, params={**self.params, **board.params}, spelled_params=spelled_params)
 
     @property
     def has_state(self) -> bool:
@@ -287,6 +331,14 @@ def parse(data: bytes) -> Manifest:
         setup_secrets=tuple(fields.get("setup_secrets", ())),
         has_new_fields=_has_new_fields(fields),
         loop=fields.get("loop", {}) if "loop" in root else None,
+        boards={name: _board(values) for name, values in fields.get("boards", {}).items()},
+    )
+
+
+def _board(values: Mapping[str, Value]) -> Board:
+    return Board(
+        params={name: parameter_value(value) for name, value in values.items()},
+        spelled_params={name: _spelled(value) for name, value in values.items()},
     )
 
 
@@ -375,6 +427,8 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     lead_games, games = _map_at(game, "loop").get("lead_games"), _map_at(game, "loop").get("num_games")
     if isinstance(lead_games, int) and isinstance(games, int) and 0 < lead_games < games:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
+    yield from _board_faults(game)
+    params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
     patterns = _map_at(game, "selfplay").get("data")
     for pattern in patterns if isinstance(patterns, list) else ():
         if isinstance(pattern, str) and (fault := _pattern_fault(pattern)):
@@ -389,8 +443,32 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
                 fix = f"write gpu: {{count: {count or 1}}}, or leave gpu out"
                 yield f"{name}.requirements.gpu", f"{shown(gpu)} is not a GPU model; {fix}"
         if "command" in stage:
-            for message in dict.fromkeys(_command_faults(name, stage, _map_at(game, "params"))):
+            for message in dict.fromkeys(_command_faults(name, stage, params)):
                 yield f"{name}.command", message
+
+
+def _board_params(game: Mapping[str, Any]) -> dict[str, str]:
+    """Each parameter that a board sets, with the name of the first such board."""
+    boards, setters = _map_at(game, "boards"), dict[str, str]()
+    for board in boards:
+        for name in _map_at(boards, board):
+            setters.setdefault(name, board)
+    return setters
+
+
+def _board_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    boards, defaults = _map_at(game, "boards"), _map_at(game, "params")
+    needed = {name: setter for name, setter in _board_params(game).items() if name not in defaults}
+    for board, values in list(boards.items())[:BOARDS_MAX]:
+        where, board_type = f"boards.{board[:ID_CHARS_MAX]}", f"{game.get('name')}{BOARD_SEPARATOR}{board}"
+        if len(board) <= BOARD_CHARS_MAX < len(board_type):
+            yield where, f"{shown(board_type)} has more than {BOARD_CHARS_MAX} characters; shorten one of the names"
+        for name, setter in needed.items():
+            if isinstance(values, dict) and name not in values:
+                yield (
+                    where,
+                    f"has no {shown(name)}, unlike {setter}; set it here too, or give it a default under params",
+                )
 
 
 def _pattern_fault(pattern: str) -> str | None:

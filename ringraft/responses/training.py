@@ -299,6 +299,10 @@ class Game(TypedDict):
     stages: list[str]
     agents: list[str]
     params: Json
+    boards: dict[str, Json]
+    """The values of parameters on each board. The first board is the default."""
+    variants: list[str]
+    """Each board with each number of players."""
     gate: bool
     version: int | None
     bundle: str | None

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ringraft.base.schema import Checker, Choice, nearest, shown
 from ringraft.games.arguments import GAME_FIELDS, STAGES
-from ringraft.games.description import PLAYERS_DEFAULT, Description, Params, Tuning
+from ringraft.games.description import PLAYERS_DEFAULT, Description, Params, Tuning, why_fixed
 from ringraft.training.builtin import games
 
 BUNDLE, EXECUTOR, BUILT_IN = "bundle", "executor", games.SOURCE
@@ -54,7 +54,7 @@ def named(name: object, source: object = None) -> Description:
 def registered(
     name: str, agents: tuple[str, ...] = (), players: tuple[int, ...] = (), stages: tuple[str, ...] = (),
     params: Params | None = None, weights: tuple[float, ...] = (), *, gate: bool = True,
-    match_params: tuple[str, ...] | None = None,
+    match_params: tuple[str, ...] | None = None, fixed_params: frozenset[str] = frozenset(),
 ) -> Description:  # fmt: skip
     """A game from a game.yaml. An item or a plan gives only the name; the cluster knows the rest."""
     known = params or {}
@@ -62,7 +62,8 @@ def registered(
     def params_faults(_players: int | None, given: Params) -> list[str]:
         unknown = [each for each in given if each not in known]
         otherwise = "declare it under params in game.yaml"
-        return [f"{name} has no parameter {shown(each)}; {hint(each, known, otherwise)}" for each in unknown]
+        faults = [f"{name} has no parameter {shown(each)}; {hint(each, known, otherwise)}" for each in unknown]
+        return faults + [why_fixed(name, each) for each in given if each in fixed_params]
 
     return Description(
         name,
@@ -73,6 +74,7 @@ def registered(
         agents,
         is_agent=lambda agent: agent in agents or _MODEL.fullmatch(agent) is not None,
         params=known,
+        fixed_params=fixed_params,
         match_params=match_params,
         params_faults=params_faults,
         options=(),

@@ -15,6 +15,8 @@ from ringraft.games.manifest import Manifest
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.records import GameRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, game_named
+from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.games import has_own_executor, offered_games
 from ringraft.training import catalog
 
@@ -32,20 +34,34 @@ def description(manifest: Manifest) -> bytes:
         value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
     if manifest.loop:
         value["loop"] = manifest.loop
+    if manifest.boards:
+        value["boards"] = {name: board.params for name, board in manifest.boards.items()}
     packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
     return packed
 
 
-@lru_cache(maxsize=256)
-def registered(record: GameRecord) -> Description:
-    """Decode a registered game."""
+@lru_cache(maxsize=1024)
+def registered(record: GameRecord, name: str = "") -> Description:
+    """Decode a registered game, or the board of it that ``name`` stands for."""
     value = msgpack.unpackb(record.description)
+    boards, params, fixed = value.get("boards", {}), value["params"], frozenset[str]()
+    if board := name.removeprefix(record.name).removeprefix(BOARD_SEPARATOR):
+        params = params | boards[board]
+        fixed = frozenset(each for values in boards.values() for each in values)
     players, stages, weights = (tuple(value[name] or ()) for name in ("players", "stages", "weights"))
     gate, used = value.get("gate", True), tuple(value["match_params"]) if "match_params" in value else None
     game = catalog.registered(
-        record.name, record.agents, players, stages, value["params"], weights, gate=gate, match_params=used
+        name or record.name,
+        record.agents,
+        players,
+        stages,
+        params,
+        weights,
+        gate=gate,
+        match_params=used,
+        fixed_params=fixed,
     )
-    return replace(game, loop_defaults=value.get("loop", {}))
+    return replace(game, loop_defaults=value.get("loop", {}), boards=boards)
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Description | None:
@@ -54,9 +70,9 @@ def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Descripti
     A registered game comes first, then a worker's own executor for one of ``work_types``, then the built-in game. A
     worker's own executor does not override the built-in games in ``RESERVED``.
     """
-    record = tables.games.get(name)
+    record = game_named(tables, name)
     if record is not None:
-        return registered(record)
+        return registered(record, name)
     if name not in catalog.RESERVED and any(has_own_executor(tables, work_type, name) for work_type in work_types):
         return catalog.named(name, catalog.EXECUTOR)
     return catalog.GAMES.get(name)
@@ -66,7 +82,12 @@ def why_unknown(tables: Tables, name: str) -> str:
     """The error message for a game name that is neither registered nor built in."""
     if obstacle := catalog.UNPLAYABLE.get(name):
         return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
-    near = _nearest_game(name.lower(), frozenset(tables.games), offered_games(tables))
+    own_name, _, board = name.partition(BOARD_SEPARATOR)
+    if board and (game := tables.games.get(own_name)) is not None:
+        fix = f"its boards are {', '.join(game.boards)}" if game.boards else "name its boards in game.yaml"
+        return f"{own_name} has no board {shown(board)}; {fix}"
+    boards = (f"{game.name}{BOARD_SEPARATOR}{each}" for game in tables.games.values() for each in game.boards)
+    near = _nearest_game(name.lower(), frozenset((*tables.games, *boards)), offered_games(tables))
     hint = f"did you mean {near!r}?" if near else "add it with `ringraft game add DIR`;"
     return f"there is no game {shown(name)}; {hint} `ringraft game list` shows the known ones"
 
@@ -83,14 +104,49 @@ def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> 
 def of_config(tables: Tables | None, config: Mapping[str, Any]) -> Description:
     """The game that an item's config names. The name may be unknown, missing or invalid."""
     name = config.get("board_type")
-    record = tables.games.get(name) if tables is not None and tables.games and type(name) is str else None
-    return catalog.named(name) if record is None else registered(record)
+    if tables is not None and tables.games and type(name) is str and (record := game_named(tables, name)):
+        return registered(record, name)
+    return catalog.named(name)
+
+
+def has_runs_without_board(tables: Tables, name: str) -> bool:
+    """Whether a game has been trained under its name alone, before it had boards."""
+    keys = [*tables.configs, *tables.lineages, *tables.datasets]
+    keys += [loop.key for loop in tables.loops.values() if not loop.has_ended]
+    return any(game_name(key.partition(SEPARATOR)[0]) == name for key in keys if key.startswith(f"{name}_"))
+
+
+def board_type_of(tables: Tables, name: str) -> str:
+    """Return the first board for the name of a game that has boards, and any other name as it is.
+
+    A game that was trained before it had boards keeps its name for those runs, which are of no board.
+    """
+    game = tables.games.get(name)
+    if game is None or not game.boards or has_runs_without_board(tables, name):
+        return name
+    return f"{name}{BOARD_SEPARATOR}{game.boards[0]}"
+
+
+def variant_with_board(tables: Tables, variant: str) -> str:
+    """Like ``board_type_of``, for a variant: ``discs.hex7_3p`` for ``discs_3p``."""
+    name = game_name(variant)
+    return board_type_of(tables, name) + variant.removeprefix(name)
+
+
+def with_board(tables: Tables | None, config: dict[str, Any]) -> dict[str, Any]:
+    """Return the config with the board that its ``board_type`` stands for."""
+    name = config.get("board_type")
+    if tables is None or not tables.games or type(name) is not str:
+        return config
+    board_type = board_type_of(tables, name)
+    return config if board_type == name else {**config, "board_type": board_type}
 
 
 def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[str, Any], str]:
-    """Return the item config, with the game's number of players where an item needs it, and its variant."""
+    """Return the item config, with the game's board and players where an item needs them, and its variant."""
     if "board_type" not in config:
         return config, ""
+    config = with_board(tables, config)
     game = of_config(tables, config)
     if not game.item_fields.keys() <= config.keys():
         config = dict(sorted({**game.item_fields, **config}.items()))

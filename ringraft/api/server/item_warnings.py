@@ -39,6 +39,7 @@ def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, 
     work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
     if work_type not in BUILT_IN_TYPES:
         return _work_type_warnings(tables, work_type)
+    config = game_catalog.with_board(tables, dict(config))
     name = config.get("board_type")
     if work_type not in STAGES:
         return []

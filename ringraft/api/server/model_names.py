@@ -10,10 +10,12 @@ from ringraft.api.server import game_catalog
 from ringraft.base.run_name import UNNAMED, RunName
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
+from ringraft.games.description import players_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.boards import game_name, game_of_variant, share_boards
 from ringraft.state.training.datasets import SEPARATOR, joined
-from ringraft.state.training.games import STAGE_TYPES, game_name, has_own_executor
+from ringraft.state.training.games import STAGE_TYPES, has_own_executor
 from ringraft.training import catalog
 
 _NAMED: Final = re.compile(rf"(?![0-9a-f]{{64}}@)({GENERATION_NAME}|{BEST})(@[1-9][0-9]{{0,5}})?")
@@ -35,12 +37,16 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     """The key that an experiment's name, a game or ``GAME:NAME`` stands for; None if it has never been used.
 
     With ``variant``, a bare name is one of its experiments, and its game or ``-`` the training without a name.
-    Without, the name of an experiment must be unique. Raises UnknownModel if it is not.
+    Another board of its game has its number of players. Without ``variant``, the name of an experiment must be
+    unique. Raises UnknownModel if it is not.
     """
     game, _, experiment = name.partition(SEPARATOR)
     own = variant if game in (UNNAMED, game_name(variant)) else ""
     own = own or game_catalog.with_players(tables, {"board_type": game})[1]
-    keys = (joined(variant, name) if variant else "", name, joined(own, experiment))
+    if share_boards(tables, own, variant):
+        own = f"{game_name(own)}_{players_of(variant)}p"
+    on_board = joined(game_catalog.variant_with_board(tables, game), experiment)
+    keys = (joined(variant, name) if variant else "", name, on_board, joined(own, experiment))
     found = next((key for key in keys if key and is_known(tables, key)), None)
     if found is not None or variant:
         return found
@@ -109,9 +115,9 @@ def resolved(
 
 
 def _takes_best(tables: Tables, variant: str, is_open: bool) -> bool:
+    if (game := game_of_variant(tables, variant)) is not None:
+        return BEST not in game.agents
     name = game_name(variant)
-    if name in tables.games:
-        return BEST not in tables.games[name].agents
     is_declared = name not in catalog.GAMES or any(has_own_executor(tables, one, name) for one in STAGE_TYPES)
     return not (is_open and is_declared)
 

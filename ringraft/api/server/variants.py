@@ -13,8 +13,9 @@ from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
 from ringraft.state.tables import Tables
+from ringraft.state.training.boards import game_name
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.training.games import STAGE_TYPES, game_name
+from ringraft.state.training.games import STAGE_TYPES
 
 VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
 NAMES_SHOWN = 10
@@ -37,7 +38,7 @@ def resolved(tables: Tables, given: str) -> str:
     """The key that ``given`` names. A game's name stands for its default variant. Raises Problem."""
     name, separator, experiment = given.partition(SEPARATOR)
     if is_variant(tables, name):
-        return given
+        return game_catalog.variant_with_board(tables, name) + separator + experiment
     variant = game_catalog.with_players(tables, {"board_type": name})[1]
     key = variant + separator + experiment
     if not (is_used(tables, key) or is_used(tables, variant) or (variant and find_game(tables, name))):
@@ -46,10 +47,13 @@ def resolved(tables: Tables, given: str) -> str:
 
 
 def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
-    """Replace a variant in ``board_type`` with its game and ``num_players``. Raises Problem if those disagree."""
+    """Replace a variant in ``board_type`` with its game and ``num_players``. Raises Problem if those disagree.
+
+    A game that has boards is replaced with its first board.
+    """
     name = config["board_type"]
     if name in tables.games or not is_variant(tables, name):
-        return config
+        return game_catalog.with_board(tables, config)
     game, _, suffix = name.rpartition("_")
     players = int(suffix.removesuffix("p"))
     if not PLAYERS_MIN <= players <= PLAYERS_MAX:
@@ -57,17 +61,19 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
     if config.get("num_players") not in (None, players):
         detail = f"num_players is {shown(config['num_players'])}, but {name} has {players} players"
         raise Problem("conflict", f"{detail}; give {game} as board_type")
-    return dict(sorted({**config, "board_type": game, "num_players": players}.items()))
+    return dict(
+        sorted({**config, "board_type": game_catalog.board_type_of(tables, game), "num_players": players}.items())
+    )
 
 
 def with_game(tables: Tables | None, config: dict[str, Any], work_types: Iterable[str]) -> dict[str, Any]:
     """Like ``split_variant``, for the config of work. A name that may belong to a worker's own executor stays."""
     name = config.get("board_type")
     if tables is None or type(name) is not str or not VARIANT.fullmatch(name):
-        return config
+        return game_catalog.with_board(tables, config)
     stages = STAGE_TYPES.intersection(WORK_TYPE_ALIASES.get(work_type, work_type) for work_type in work_types)
     if not stages or game_catalog.find(tables, name, stages):
-        return config
+        return game_catalog.with_board(tables, config)
     if is_used(tables, game_catalog.with_players(tables, config)[1]):
         return config
     return split_variant(tables, config) if game_catalog.find(tables, game_name(name), stages) else config

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.server import model_names
+from ringraft.api.server import game_catalog, model_names
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
@@ -15,6 +15,7 @@ from ringraft.base.schema import shown
 from ringraft.state.commands import Fork, SetGamesFrom
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
+from ringraft.state.training.boards import game_name
 from ringraft.state.training.datasets import SEPARATOR, games_of, unlisted
 from ringraft.state.training.generations import ancestry_of
 from ringraft.training.history.experiments import newest_loop, params_of
@@ -33,15 +34,20 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     return source
 
 
+def fork_point(tables: Tables, key: str, config: Mapping[str, Any]) -> tuple[str, int, str]:
+    """The run, the generation and the model that a loop's ``from`` names. Raises Problem."""
+    try:
+        return model_names.generation(tables, config["from"], key.partition(SEPARATOR)[0])
+    except model_names.UnknownModel as error:
+        raise Problem("not_found", f"/from {error}") from None
+
+
 def fork_of(call: Call, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]:
     """The command for a loop's ``from``, and the model that it starts with. Raises Problem."""
     tables = call.node.replica.machine.tables
     if "model" in config:
         raise Problem("conflict", "/model cannot be combined with from, which names the model too; leave one out")
-    try:
-        parent, number, model = model_names.generation(tables, config["from"], key.partition(SEPARATOR)[0])
-    except model_names.UnknownModel as error:
-        raise Problem("not_found", f"/from {error}") from None
+    parent, number, model = fork_point(tables, key, config)
     check_files(call, tables.generations[parent, number])
     return Fork(key, parent, number, source_of(tables, key, config)), model
 
@@ -50,7 +56,8 @@ async def commit_fork(call: Call, op: Fork) -> None:
     """Fork, with the games of the generation's window also if they are sealed. Raises what ``commit`` raises."""
     tables = call.node.replica.machine.tables
     found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
-    if found is not None and not op.games_from and (found.span is None or found.span[0] == source.born):
+    copies_games = not op.games_from and _variant(op.key) == _variant(op.parent)
+    if found is not None and copies_games and (found.span is None or found.span[0] == source.born):
         await open_volumes(call, source, found.span[1][0] if found.span else found.position - 1, found.position)
     await commit(call, Command(op))
 
@@ -70,10 +77,17 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
         has_taken_over = "board_type" in config and own is not None and 0 < own.inherited == own.totals[0]
         return [f"{key} had games_from before; it keeps those games, and now plays its own"] if has_taken_over else []
     parent, found = newest_loop(tables, forked_from[0]), []
-    if parent is not None and (names := sorted(params_of(settings_of(parent)).keys() - params_of(config).keys())):
-        found.append(
-            f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults unless you give them"
-        )
+    if parent is not None and not config.get("keep_settings"):
+        fixed = game_catalog.of_config(tables, {"board_type": game_name(_variant(key))}).fixed_params
+        if names := sorted(params_of(settings_of(parent)).keys() - params_of(config).keys() - fixed):
+            unless = "unless you give them, or keep_settings=true"
+            found.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
+    if _variant(key) != _variant(forked_from[0]):
+        return found
     if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals[0]:
         found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
     return found
+
+
+def _variant(key: str) -> str:
+    return key.partition(SEPARATOR)[0]

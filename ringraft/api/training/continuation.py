@@ -7,13 +7,17 @@ import shlex
 from collections.abc import Container, Mapping
 from typing import Any
 
+from ringraft.api.server import game_catalog
+from ringraft.api.training.branches import fork_point
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
 from ringraft.games.loop_fields import SAFEGUARDS, with_defaults
-from ringraft.state.records import LoopRecord
+from ringraft.state.records import GenerationRecord, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.boards import share_boards
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
+from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.change import differences
 from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.experiments import params_of
@@ -31,22 +35,44 @@ def last_trainer(tables: Tables, key: str) -> LoopRecord | None:
     If no loop trained that generation, it is the last one before it.
     """
     head = generations.generation(tables, key, generations.head(tables, key))
-    if head is None:
-        return None
-    own = [one for one in tables.loops.values() if one.key == key and one.created_wall_ms < head.wall_ms]
-    trainers = [one for one in own if head.work_id.startswith(f"{one.loop_id}.")]
-    loop = max(trainers or own, key=lambda one: one.created_wall_ms, default=None)
-    return None if loop is None else as_it_trained(tables, loop, head)
+    return None if head is None else _trainer_of(tables, head)
+
+
+def _trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | None:
+    of_run = (loop for loop in tables.loops.values() if loop.key == generation.key)
+    earlier = [loop for loop in of_run if loop.created_wall_ms < generation.wall_ms]
+    trainers = [loop for loop in earlier if generation.work_id.startswith(f"{loop.loop_id}.")]
+    loop = max(trainers or earlier, key=lambda one: one.created_wall_ms, default=None)
+    return None if loop is None else as_it_trained(tables, loop, generation)
+
+
+def _original(tables: Tables, key: str, number: int) -> GenerationRecord | None:
+    """Return a generation as the run that trained it has it. A fork begins with a copy of another run's."""
+    seen = {key}
+    while (parent := generations.ancestry_of(tables, key).forked_from) is not None:
+        if parent[1] != number or parent[0] in seen:
+            break
+        key = parent[0]
+        seen.add(key)
+    return generations.generation(tables, key, number)
 
 
 def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
     """Fill a request with those ``names`` of the old settings that it leaves out. Raises Problem."""
-    if (earlier := last_trainer(tables, key)) is None:
-        raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {key} is on record; leave it out")
+    run, number = key, generations.head(tables, key)
+    if "from" in body:
+        run, number, _ = fork_point(tables, key, body)
+    generation = _original(tables, run, number)
+    if generation is None or (earlier := _trainer_of(tables, generation)) is None:
+        trained = body.get("from", key)
+        raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {trained} is on record; leave it out")
     kept = {name: value for name, value in settings_of(earlier).items() if name in names}
+    if earlier.class_key != key.partition(SEPARATOR)[0] and share_boards(tables, key, earlier.key):
+        kept.pop("games_from", None)  # Games do not pass between variants.
     filled = with_defaults(kept, body)
     if "params" in kept:
-        params = {name: value for name, value in params_of(kept).items() if name not in body}
+        replaced = {*body, *game_catalog.of_config(tables, body).fixed_params}
+        params = {name: value for name, value in params_of(kept).items() if name not in replaced}
         filled["params"] = params | params_of(body)
     return filled
 

@@ -9,6 +9,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.state.records import DatasetRecord
 from ringraft.state.training import datasets
+from ringraft.state.training.boards import game_name
 from ringraft.state.training.datasets import SEPARATOR
 
 NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
@@ -25,7 +26,8 @@ def key_of(call: Call) -> str:
     if given in tables.datasets:
         return given
     key = variants.resolved(tables, given)
-    variant, game = key.partition(SEPARATOR)[0], name.rpartition("_")[0] if key == given else name
+    variant = key.partition(SEPARATOR)[0]
+    game = game_name(name) if variants.is_variant(tables, name) else name
     if key not in tables.datasets and variant not in tables.configs:
         found = variants.find_game(tables, game)
         if found is None:

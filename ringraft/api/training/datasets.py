@@ -35,6 +35,7 @@ from ringraft.state.model import Command, WindowSize
 from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
+from ringraft.state.training.boards import share_boards
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
@@ -141,10 +142,12 @@ async def show(call: Call) -> Dataset:
 
 
 async def states(call: Call) -> StatesInUse:
-    """Return the files of the present and the kept states. A fork shares them, so all experiments count."""
+    """Return the files of the present and the kept states. A fork shares them, so all runs of its game count."""
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)
     variant, files = dataset.key.partition(SEPARATOR)[0], set[bytes]()
-    for key in (one for one in tables.datasets if one.partition(SEPARATOR)[0] == variant):
+    for key in (
+        one for one in tables.datasets if one.partition(SEPARATOR)[0] == variant or share_boards(tables, one, variant)
+    ):
         files.update(tables.datasets[key].state)
         files.update(*(tables.generations[key, number].state for number in generations.kept(tables, key)))
     return {"token": dataset.state_token, "files": sorted(sha256.hex() for sha256 in files)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from typing import Any, cast
 
 from ringraft.api.server import game_catalog, variants
@@ -15,7 +16,7 @@ from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
 from ringraft.base.item_fields import packed_requirements
-from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object
+from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object, shown
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
@@ -31,14 +32,15 @@ from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import FAILED, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import has_games
+from ringraft.state.training.boards import BOARD_SEPARATOR, game_named, registered_name
+from ringraft.state.training.datasets import SEPARATOR, has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, restoring
-from ringraft.state.training.games import game_name, loops_of, versions_of, with_game
+from ringraft.state.training.games import loops_of, versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
 
 ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True)})
-NAMED = {"name": Field(ID, "The game.")}
+NAMED = {"name": Field(ID, "The game. To read it, one of its boards or variants will do.")}
 RESTORE = Object(
     {
         "version": Field(Integer(1), "One of the game's kept versions.", required=True),
@@ -71,10 +73,11 @@ async def add(call: Call) -> GameAdded:
     is_new = game.name not in call.node.replica.machine.tables.games
     op = _registration(game, sha256, call.principal)
     returning = _taken_back(call.node.replica.machine.tables, op)
+    of_boards = _board_warnings(call.node.replica.machine.tables, game)
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
-    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning)
-    newest = (one.loop for one in trainings(tables) if one.loop and game_name(one.loop.class_key) == game.name)
+    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning) + of_boards
+    newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
@@ -121,8 +124,14 @@ def _registration(game: manifest.Manifest, sha256: str, principal: Principal) ->
     )
     return AddGame(
         game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces,
-        game.has_state, game.has_new_fields, game.loop is not None,
+        game.has_state, game.has_new_fields, game.loop is not None, tuple(game.boards),
     )  # fmt: skip
+
+
+def _variants(name: str, boards: Iterable[str], players: tuple[int, ...]) -> list[str]:
+    """The variants of a registered game, the default first."""
+    board_types = [f"{name}{BOARD_SEPARATOR}{board}" for board in boards] or [name]
+    return [f"{board_type}_{count}p" for board_type in board_types for count in players]
 
 
 def _ordered(value: Any) -> Any:
@@ -135,7 +144,9 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
     stages: dict[str, list[str]] = {}
     for work_type, name in STAGE_NAMES.items():
         if name in game.stages and work_type != "tournament":
-            new = with_game(tables, NewItem(work_type, b"", class_key=f"{game.name}_{game.players[0]}p"))
+            new = with_game(
+                tables, NewItem(work_type, b"", class_key=_variants(game.name, game.boards, game.players)[0])
+            )
             why = unsatisfiable_because(tables, ItemSpec("", 0, new, None, 0).shape)
             if why is not None:
                 stages.setdefault(why, []).append(name)
@@ -155,24 +166,62 @@ def _taken_back(tables: Tables, op: AddGame) -> list[str]:
     ][-1:]
 
 
+def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
+    """Warn if a version changes a board that has games or models, or gives boards to a game that has such."""
+    current, warnings = tables.games.get(game.name), []
+    if current is None:
+        return []
+    if game.boards and not current.boards and game_catalog.has_runs_without_board(tables, game.name):
+        first = game.on_board(next(iter(game.boards))).board_type
+        warnings.append(
+            f"{game.name} alone still stands for its earlier runs, which are of no board; "
+            f"name a board, as in {first}, and take a model there with from={game.name}@N"
+        )
+    used = {key.partition(SEPARATOR)[0] for key in (*tables.configs, *tables.lineages, *tables.datasets)}
+    for board in (game.on_board(name) for name in game.boards if name in current.boards):
+        before = game_catalog.registered(current, board.board_type)
+        names = sorted((before.fixed_params | game.board_params) & before.params.keys() & board.params.keys())
+        changed = [
+            f"{name} from {shown(before.params[name])} to {shown(board.params[name])}"
+            for name in names
+            if before.params[name] != board.params[name]
+        ]
+        if changed and not used.isdisjoint(_variants(game.name, [board.board], before.players)):
+            warnings.append(
+                f"this version changes {', '.join(changed)} on {board.board_type}, whose old and new games and ratings "
+                f"will be mixed; to keep them apart, add a board of another name, after "
+                f"ringraft game restore {game.name} {current.version}"
+            )
+    return warnings
+
+
 def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
     """Warn if a new game will inherit games or models from an earlier game of the same name, such as OpenSpiel's."""
     return [
         f"{key} already has games or models, which the new game will inherit; "
         "if another program made them, rename the new game"
-        for key in (f"{game.name}_{players}p" for players in game.players)
+        for key in _variants(game.name, game.boards, game.players)
         if key in tables.lineages or has_games(tables, key) or (key in tables.configs and tables.configs[key].model)
     ]
 
 
 async def remove(call: Call) -> GameRemoved:
     """Remove a registered game. Existing items keep using its bundle."""
-    return cast(GameRemoved, await commit_verb(call, REMOVED, {"name": call.params["name"]}))
+    return cast(GameRemoved, await commit_verb(call, REMOVED, {"name": _whole_game(call)}))
+
+
+def _whole_game(call: Call) -> str:
+    """The name in the path of a request that acts on all boards of a game. Raises Problem for one board."""
+    name: str = call.params["name"]
+    record = game_named(call.node.replica.machine.tables, name)
+    if record is not None and record.name != name:
+        raise Problem("not_found", f"{name} is a board, and all boards share their game's code; give {record.name}")
+    return name
 
 
 async def restore(call: Call) -> GameRestored:
     """Make a kept version the current one."""
-    name = call.params["name"]
+    name = _whole_game(call)
     op = RestoreGame(name, call.body["version"], call.principal.name)
     if not call.body.get("dry_run"):
         return cast(GameRestored, await commit(call, call.command(RESTORED, op, {**call.body, "name": name}), RESTORED))
@@ -185,16 +234,16 @@ async def restore(call: Call) -> GameRestored:
 
 async def versions(call: Call) -> Items[GameVersion]:
     """The current and the kept versions of a game, newest first. A built-in game has none."""
-    tables, current = call.node.replica.machine.tables, (await game(call))["version"]
+    tables, found = call.node.replica.machine.tables, await game(call)
     rows: list[GameVersion] = [
         {
             "version": one.version,
             "bundle": one.bundle.hex(),
             "added_at": rfc3339(one.added_wall_ms),
             "added_by": one.by,
-            "is_current": one.version == current,
+            "is_current": one.version == found["version"],
         }
-        for one in sorted(versions_of(tables, call.params["name"]), key=lambda one: -one.version)
+        for one in sorted(versions_of(tables, found["name"]), key=lambda one: -one.version)
     ]
     return {"items": rows}
 
@@ -216,11 +265,15 @@ async def game(call: Call) -> Game:
     found = game_catalog.find(tables, call.params["name"]) or game_catalog.find(tables, name)
     if found is None:
         raise Problem("not_found", game_catalog.why_unknown(tables, call.params["name"]))
-    return _view(tables, found)
+    record = game_named(tables, found.name)
+    return _view(tables, found if record is None else game_catalog.registered(record))
 
 
 def _view(tables: Tables, known: Description) -> Game:
     record = tables.games.get(known.name)
+    all_variants = [known.variant({"num_players": players}) for players in known.players]
+    if known.boards:
+        all_variants = _variants(known.name, known.boards, known.players)
     return {
         "name": known.name,
         "source": known.source,
@@ -228,6 +281,8 @@ def _view(tables: Tables, known: Description) -> Game:
         "stages": list(known.stages),
         "agents": list(known.agents),
         "params": dict(known.params),
+        "boards": {name: dict(values) for name, values in known.boards.items()},
+        "variants": all_variants,
         "gate": known.gate,
         "version": record.version if record else None,
         "bundle": record.bundle.hex() if record else None,

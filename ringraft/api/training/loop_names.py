@@ -13,6 +13,7 @@ from ringraft.base.schema import Field, String
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import ACTIVE, PAUSED, LoopRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history.loops import settings_of
 
@@ -58,7 +59,8 @@ def id_of(tables: Tables, given: str, *, usable: Container[str] = UNFINISHED, is
 def _of_run(
     tables: Tables, records: list[LoopRecord], run: RunName, usable: Container[str], *, is_exact: bool
 ) -> list[LoopRecord]:
-    of_game = [loop for loop in records if run.game.lower() in _game_names(loop)]
+    game = game_catalog.variant_with_board(tables, run.game).lower()
+    of_game = [loop for loop in records if game in _game_names(tables, loop)]
     named = [loop for loop in of_game if loop.experiment == (run.name or "")]
     _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
     own = _current([loop for loop in named if loop.class_key == default_variant] or named)
@@ -73,6 +75,9 @@ def _current(records: list[LoopRecord]) -> list[LoopRecord]:
     return [loop for loop in records if not loop.has_ended] or list({loop.key: loop for loop in records}.values())
 
 
-def _game_names(record: LoopRecord) -> tuple[str, str]:
-    """The names of a loop's game and variant."""
-    return str(settings_of(record).get("board_type", record.class_key)).lower(), record.class_key.lower()
+def _game_names(tables: Tables, record: LoopRecord) -> set[str]:
+    """The names of a loop's game, board and variant."""
+    names = {str(settings_of(record).get("board_type", record.class_key)), record.class_key}
+    if board_of(tables, record.key):
+        names.add(registered_name(tables, record.key))
+    return {name.lower() for name in names}

@@ -50,7 +50,7 @@ async def promote(call: Call) -> Promoted:
     if not variants.is_variant(call.node.replica.machine.tables, given.partition(SEPARATOR)[0]):
         # The game may have been added a moment ago.
         await at_leader(call, Consistency.LINEARIZABLE)
-        call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
+    call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
     if model_names.has_names(call.body):
         await at_leader(call)
         faults: list[Fault] = []

@@ -143,7 +143,11 @@ class Plans:
         if faults:
             raise problem_from_faults(faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
-        if faults := game_catalog.faults_of(game, body, self._kind.work_types) + _as_params(game, config):
+        faults = _as_params(game, config)
+        if (
+            faults := game_catalog.faults_of(game, {**body, "params": config.get("params")}, self._kind.work_types)
+            + faults
+        ):
             raise problem_from_faults(faults)
         if game.tuning.weights and self._kind.name == "cmaes" and "dimensions" not in config:
             config.setdefault("mean", list(game.tuning.weights))

@@ -31,14 +31,33 @@ def checked_params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
     from ringraft.games import manifest
 
     try:
-        known = manifest.load(directory).params
+        game = manifest.load(directory)
     except manifest.ManifestError:
         return {}  # The check itself reports the invalid game.yaml.
-    params = {}
+    params, known = {}, game.params
     for pair in pairs:
         name, equals, value = pair.partition("=")
         params[name] = value
+        if name in game.board_params:
+            fix = f"choose a board, or change its value under boards in {manifest.FILE_NAME}"
+            raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets a parameter of the boards; {fix}")
         if not equals or name not in known:
             fix = f"write NAME=VALUE for one of {', '.join(known)}" if known else "add it under params"
             raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets no parameter of {manifest.FILE_NAME}; {fix}")
     return params
+
+
+def checked_boards(directory: Path, names: tuple[str, ...]) -> list[str]:
+    """The values of ``--board``, each once. Raises CommandFailed for a board that game.yaml does not have."""
+    from ringraft.games import manifest
+
+    try:
+        game = manifest.load(directory)
+    except manifest.ManifestError:
+        return []  # The check itself reports the invalid game.yaml.
+    boards = list(dict.fromkeys(name.removeprefix(f"{game.name}.") for name in names))
+    for board in boards:
+        if board not in game.boards:
+            fix = f"choose one of {', '.join(game.boards)}" if game.boards else "leave it out"
+            raise CommandFailed(ExitCode.USAGE, f"--board {board!r} is no board of {manifest.FILE_NAME}; {fix}")
+    return boards

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.game_options import checked_params, games_option, param_option
+from ringraft.cli.support.game_options import checked_boards, checked_params, games_option, param_option
 from ringraft.cli.support.output import echo, echo_err, log_text, plural, render, with_output_options
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_registry
@@ -75,8 +75,9 @@ def init(directory: Path, name: str) -> None:
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
 @games_option
 @param_option
+@click.option("--board", "boards", multiple=True, metavar="NAME", help="Check only this board. Repeatable.")
 @with_output_options
-def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
+def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple[str, ...]) -> None:
     """Run a game's setup and stages locally, as a worker would.
 
     No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
@@ -93,7 +94,13 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...]) -> None:
     def show(data: bytes) -> None:
         print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
 
-    options = checking.Options(lambda name: echo_err(f"== {name}"), show, num_games, checked_params(directory, pairs))
+    options = checking.Options(
+        lambda name: echo_err(f"== {name}"),
+        show,
+        num_games,
+        checked_params(directory, pairs),
+        boards=checked_boards(directory, boards),
+    )
     report = checking.check(directory, options)
 
     def for_people(_: object) -> None:

@@ -28,6 +28,7 @@ GAMES: Final = Rows(
         "NAME": "name",
         "SOURCE": "source",
         "PLAYERS": lambda row: ",".join(map(str, row["players"])),
+        "BOARDS~": lambda row: ",".join(row.get("boards", ())),
         "STAGES~": lambda row: ",".join(row["stages"]),
         "VERSION#": "version",
         "ADDED": lambda row: ago(row["added_at"]),
@@ -81,7 +82,8 @@ async def add(target: Target, directory: Path) -> None:
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"selfplay", "train", "match"} <= game.stages.keys()
-    hint = f"next: ringraft loop start {game.name} --wait" if can_train else ""
+    everywhere = " --all-variants" if game.boards else ""
+    hint = f"next: ringraft loop start {game.name}{everywhere} --wait" if can_train else ""
     if failed := added.get("failed_loops"):
         hint = "next: " + "; ".join(f"ringraft loop resume {one}" for one in failed)
     elif loops := added.get("loops"):
@@ -137,7 +139,7 @@ COMMANDS: Final = (
     add,
     diff,
     commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
-    commands.read("show", Games.get, "Show a game's players, stages, agents and parameters.", fields_and(),
+    commands.read("show", Games.get, "Show a game's players, boards, stages, agents and parameters.", fields_and(),
                   example="game show nim", options=[NAME]),
     commands.read("versions", listed(Games.versions, is_paged=False), "List the versions of a game that are kept.",
                   VERSIONS, example="game versions nim", options=[NAME]),

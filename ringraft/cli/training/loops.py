@@ -325,6 +325,7 @@ KIND = plans.Kind(
     _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
     form=RUN_FORM, add_run=_add_run, argument=ID_ARGUMENT, example_id=EXAMPLE_RUN, title=_title,
+    takes_all_variants=True,
 )  # fmt: skip
 loop = plans.group_of(KIND)
 

@@ -32,9 +32,11 @@ from ringraft.cli.support.request import Cell, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.training import all_variants
 from ringraft.cli.training.agents import interval_columns, short_agent
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
+from ringraft.client import ApiError
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
@@ -106,6 +108,7 @@ class Kind:
     needs_game: bool = True
     title: Callable[[Report], str] | None = None
     """Names a plan by its status, if the id alone says too little."""
+    takes_all_variants: bool = False
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
@@ -129,8 +132,12 @@ def group_of(kind: Kind) -> click.Group:
     @click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
     @click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
     @cluster_command
-    async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
-        return await _start(target.client, kind, words, wait=wait)
+    async def start(target: Target, words: tuple[str, ...], wait: bool, is_for_all: bool = False) -> int:
+        body = await _request(target.client, kind, words)
+        return await (_start_all if is_for_all else _start)(target.client, kind, body, wait=wait)
+
+    if kind.takes_all_variants:
+        start.params.insert(1, click.Option(["--all-variants", "is_for_all"], is_flag=True, help=all_variants.HELP))
 
     @group.command("list", help=with_examples(f"List {nouns}, unfinished and recent ones first.", f"{name} list"))
     @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
@@ -166,13 +173,51 @@ def group_of(kind: Kind) -> click.Group:
     return group
 
 
-async def _start(client: Client, kind: Kind, words: tuple[str, ...], *, wait: bool) -> int:
+async def _request(client: Client, kind: Kind, words: tuple[str, ...]) -> dict[str, Any]:
     run, pairs = split_run(words)
     body = dict(parse_pairs(await expand_pairs(client, pairs, has_game=run is not None)))
     if run is not None:
         await kind.add_run(client, run, body)
     elif kind.needs_game and "board_type" not in body:
         raise click.UsageError(f"{kind.form} is missing; write it first: {kind.subject.kind} start {kind.example}")
+    return body
+
+
+async def _start_all(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
+    """Start a plan on each variant. One that is refused does not stop the others, so the command can be repeated."""
+    subject, requests = kind.subject(client), await all_variants.requests_of(client, body)
+    rows: list[dict[str, Any]] = []
+    refusals: list[ApiError] = []
+    variants_by_warning: dict[str, list[str]] = {}
+    for variant, request in requests.items():
+        try:
+            started = await subject.start(request)
+        except ApiError as error:
+            refusals.append(error)
+            rows.append({"variant": variant, "id": None, "state": "refused", "error": error.detail})
+            continue
+        rows.append({"variant": variant, "id": started["id"], "state": "started", "error": None})
+        for warning in started.get("warnings", ()):
+            variants_by_warning.setdefault(warning, []).append(variant)
+    if len(refusals) == len(requests):
+        raise refusals[0]
+    await warn_of_missing_models(client, body)
+    warn([f"{', '.join(variants)}: {warning}" for warning, variants in variants_by_warning.items()])
+    for row in rows:
+        if row["id"] is None:
+            echo_err(f"{row['variant']} was not started: {row['error']}")
+    for row in rows:
+        if wait and row["id"] is not None:
+            report = await follow(client, kind, row["id"])
+            row |= {"state": report["state"], "error": report.get("why") or report["error"]}
+    cells = [(row["id"], row["variant"], row["state"], row["error"]) for row in rows]
+    render({"items": rows}, lambda _: print_table(("ID", "VARIANT", "STATE", "ERROR~"), cells))
+    if refusals:
+        return ExitCode.ERROR
+    return ExitCode.OK if all(row["state"] in ("started", "done") for row in rows) else ExitCode.WORK_FAILED
+
+
+async def _start(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
     started = await kind.subject(client).start(body)
     await warn_of_missing_models(client, body)
     warn(started.get("warnings", ()))
