@@ -39,6 +39,12 @@ VOTERS = (
         "silent_leader_never_deserted",
         "a leader counts as alive until its port refuses a connection",
         "a majority makes progress while a minority is down",
-        (Edit("ringraft.consensus.core.prevote:Election._live_until_s", "self.heard_s + self._live_s", "math.inf"),),
+        (
+            Edit(
+                "ringraft.consensus.core.prevote:Election._live_until_s",
+                "self.heard_s + self._timing.election_min_s",
+                "math.inf",
+            ),
+        ),
     ),
 )

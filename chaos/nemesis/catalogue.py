@@ -13,7 +13,7 @@ from chaos.nemesis.damage import Corruption, Wipe
 from chaos.nemesis.disks import FullDisk, KillAtSyscall, PowerCut, ReadOnlyDisk, SlowSync, SyscallError
 from chaos.nemesis.leadership import TransferStorm
 from chaos.nemesis.members import Replace
-from chaos.nemesis.networks import BadLinks, BandwidthLimit, Resets
+from chaos.nemesis.networks import BadLinks, BandwidthLimit, ChangingDelay, Resets
 from chaos.nemesis.overload import Overload
 from chaos.nemesis.partitions import Bridge, FlappingLink, Halves, InterfaceDown, Isolate, Reject, Ring
 from chaos.nemesis.processes import FlappingPause, Kill, Pause, RestartAll, RollingRestart, Stop
@@ -24,7 +24,7 @@ from chaos.nemesis.workers import WorkerKill, WorkerZombie
 ALL: tuple[type[Nemesis], ...] = (
     Kill, Pause, FlappingPause, Freeze, Stop, RollingRestart, RestartAll,
     Isolate, Reject, Halves, Ring, Bridge, FlappingLink, InterfaceDown,
-    Resets, BandwidthLimit, BadLinks, SlowCpu, OutOfMemory, Overload,
+    Resets, BandwidthLimit, BadLinks, ChangingDelay, SlowCpu, OutOfMemory, Overload,
     SlowSync, SyscallError, KillAtSyscall, PowerCut, FullDisk, ReadOnlyDisk,
     ClockJump, ClockStrobe, ClockRate,
     Corruption, StaleFile, Wipe, TransferStorm, Replace, WorkerKill, WorkerZombie,

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
@@ -109,6 +110,50 @@ class BadLinks:
     def effect(self) -> Effect:
         what = ", ".join(f"{count} {what}" for what, count in sorted(self._counts.items()))
         return Effect(self._counts.total(), f"frames ({what})")
+
+
+@dataclass(slots=True)
+class ChangingDelay:
+    """Gives the links between the voters one round trip after the other, in a cycle."""
+
+    round_trips_ms: tuple[float, ...]
+    every_s: float
+
+    name: ClassVar[str] = "changing_delay"
+    number: ClassVar[str] = "N9"
+    family: ClassVar[Family] = Family.NETWORK
+    needs: ClassVar[frozenset[Ability]] = frozenset({Ability.LINK})
+    harm: ClassVar[Harm] = Harm.NONE
+    _task: asyncio.Task[None] | None = field(default=None, init=False)
+    _is_healed: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)
+    _count: int = field(default=0, init=False)
+
+    @classmethod
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(tuple(round(rng.uniform(10, 400), 1) for _ in range(4)), skewed_low(rng, 0.5, 3.0))
+
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        self._task = asyncio.create_task(self._change(cluster))
+
+    async def _change(self, cluster: ClusterUnderTest) -> None:
+        network, ways = cluster.environment.network, list(itertools.permutations(cluster.voters, 2))
+        before = await network.frame_counts(ways)
+        for round_trip_ms in itertools.cycle(self.round_trips_ms):
+            ticket = await network.degrade(ways, LinkConditions(delay_ms=round_trip_ms / 2))
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_healed.wait(), self.every_s)
+            await network.restore(ticket)
+            if self._is_healed.is_set():
+                break
+        self._count = (await network.frame_counts(ways) - before)["delayed"]
+
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        self._is_healed.set()
+        if self._task is not None:
+            await self._task
+
+    def effect(self) -> Effect:
+        return Effect(self._count, "frames delayed")
 
 
 @dataclass(slots=True)

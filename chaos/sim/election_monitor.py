@@ -63,7 +63,8 @@ class ElectionMonitor:
 
     def _limit_s(self, majority: tuple[Process, ...]) -> float:
         plan = self._world.plan
-        limit_s = RETRANSMIT_S + ELECTIONS_MAX * plan.election_max_ms / 1000
+        election_s = max(process.consensus.node.log.timing.election_max_s for process in majority)
+        limit_s = RETRANSMIT_S + ELECTIONS_MAX * election_s
         # A newly admitted voter grants no leader lease for one lease duration.
         uses_lease = any(process.consensus.mode == "bully" for process in majority)
         return limit_s + (plan.leader_lease_ms / 1000 if uses_lease else 0.0)

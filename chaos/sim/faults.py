@@ -229,22 +229,39 @@ class Faults:
     def _slow_node(self, fault: Fault) -> Undo:
         """Simulate CPU starvation: the process runs for only a share of each period."""
         machine, period_s, share = self._machines(fault)[0], fault.args["period_s"], fault.args["share"]
-        is_over = False
 
         def throttle() -> None:
-            process = machine.process
-            if is_over:
-                return
-            if process is not None:
+            if (process := machine.process) is not None:
                 process.loop.pause()
                 self._world.after(period_s * (1 - share), process.loop.resume)
-            self._world.after(period_s, throttle)
+
+        return self._repeat(throttle, period_s)
+
+    def _stalls(self, fault: Fault) -> Undo:
+        """Stop one voter after the other for ``stall_s``, as on machines whose processors are full."""
+        machines = itertools.cycle(self._world.machines.values())
+
+        def stall() -> None:
+            if (process := next(machines).process) is not None:
+                process.loop.pause()
+                self._world.after(fault.args["stall_s"], process.loop.resume)
+
+        return self._repeat(stall, fault.args["every_s"])
+
+    def _repeat(self, act: Callable[[], None], every_s: float) -> Undo:
+        """Call ``act`` now and then every ``every_s``, until the returned function is called."""
+        is_over = False
+
+        def turn() -> None:
+            if not is_over:
+                act()
+                self._world.after(every_s, turn)
 
         def undo() -> None:
             nonlocal is_over
             is_over = True
 
-        throttle()
+        turn()
         return undo
 
     def _transfer(self, fault: Fault) -> None:
@@ -331,6 +348,22 @@ class Faults:
                 network.heal(both)
 
         turn()
+        return undo
+
+    def _changing_delay(self, fault: Fault) -> Undo:
+        """Give all links a new round trip every ``every_s``, between none and ``round_trip_ms``."""
+        network = self._world.network
+
+        def change() -> None:
+            one_way_s = self.rng.uniform(0, fault.args["round_trip_ms"]) / 2000
+            network.conditions = replace(self._normal_conditions, delay_s=(0.9 * one_way_s, one_way_s))
+
+        end_changes = self._repeat(change, fault.args["every_s"])
+
+        def undo() -> None:
+            end_changes()
+            network.conditions = self._normal_conditions
+
         return undo
 
     def _resets(self, fault: Fault) -> Undo:

@@ -20,7 +20,7 @@ from aiohttp import web
 
 from chaos.sim.loop import EventQueue, NodeLoop
 from ringraft.consensus.core.messages import Append, Message, PolicyMessage, RequestVote, Vote, decode_all, encode
-from ringraft.consensus.transport.peers import LinkListener
+from ringraft.consensus.transport.peers import PING_EVERY_S, LinkListener
 
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
@@ -82,6 +82,8 @@ class Network:
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.slow: dict[str, float] = {}
         """The delay factor of each slow machine."""
+        self.has_pings = False
+        """Whether the processes measure their round trips. Only timeouts that adapt need that."""
         self.trace = 0
         self.messages = 0
         self.on_message: Callable[[str, str, Message], None] | None = None
@@ -225,6 +227,27 @@ class Network:
                 at_s += self._uniform(*RESEND_S)
             target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
 
+    def ping(self, connection: Connection) -> None:
+        """Measure a round trip, which needs both processes to run, and repeat that until the connection breaks."""
+        source, target = connection.source, connection.target
+        source.pinged_s.setdefault(target.node_id, source.loop.time())
+
+        def carry(sender: SimLinks, receiver: SimLinks, arrive: Callable[[], None]) -> None:
+            if connection.broken_s is not None:
+                return
+            if self.is_open(sender.node_id, receiver.node_id):
+                receiver.loop.deliver(self.queue.now_s + self.delay_s(sender.node_id, receiver.node_id), arrive)
+            else:
+                sender.loop.deliver(self.queue.now_s + self._uniform(*RESEND_S), carry, sender, receiver, arrive)
+
+        def on_pong() -> None:
+            if connection.broken_s is None and source.listener is not None:
+                pinged_s = source.pinged_s.pop(target.node_id, source.loop.time())
+                source.listener.on_round_trip(target.node_id, source.loop.time() - pinged_s)
+                source.loop.call_later(PING_EVERY_S, self.ping, connection)
+
+        carry(source, target, lambda: carry(target, source, on_pong))
+
     def _notify_monitors(self, source: str, target: str, frame: bytes) -> None:
         for message in self._decode(frame):
             if isinstance(message, RequestVote | Vote) and self.on_vote is not None:
@@ -299,6 +322,8 @@ class SimLinks:
         self.incoming: dict[str, Connection] = {}
         self.attempts: dict[str, int] = {}
         """The number of the newest connection attempt per peer; 0 during the handshake."""
+        self.pinged_s: dict[str, float] = {}
+        """The local time of the oldest ping that each peer has not answered."""
         self.listener: LinkListener | None = None
         self.is_closed = False
         self._attempt = 0
@@ -374,6 +399,8 @@ class SimLinks:
         self.connections[peer] = connection
         if self.listener is not None:
             self.listener.on_link(peer, True)
+        if self.network.has_pings:
+            self.network.ping(connection)
         if not self.network.is_open(self.node_id, peer) or not self.network.is_open(peer, self.node_id):
             self.network.start_ping_timeout(connection)
 
@@ -388,6 +415,7 @@ class SimLinks:
 
     def refused(self, peer: str) -> None:
         if self.listener is not None and peer not in self.network.links:
+            self.pinged_s.pop(peer, None)
             self.listener.on_refused(peer)
 
 

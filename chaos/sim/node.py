@@ -375,6 +375,7 @@ class Process:
                 heartbeat_ms=plan.heartbeat_ms,
                 election_min_ms=plan.election_min_ms,
                 election_max_ms=plan.election_max_ms,
+                election_bound_ms=plan.election_bound_ms,
                 snapshot_entries=plan.snapshot_entries,
                 segment_bytes=plan.segment_bytes,
                 entry_commands_max=plan.entry_commands_max,
@@ -506,6 +507,7 @@ def times(plan: Plan) -> Times:
         lease_ms=plan.leader_lease_ms,
         renew_ms=plan.leader_lease_ms // 5,
         election_ms=2 * plan.election_max_ms,
+        election_bound_ms=plan.leader_lease_ms // 2,
         settle_ms=plan.settle_ms,
         drift_max=DRIFT_MAX,
     )

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from ringraft.consensus.config import ELECTION_BOUND_MS
 from ringraft.consensus.storage.failpoints import LOG_STEPS
 
 WARM_UP_S = 2.0
@@ -66,6 +67,8 @@ class Plan:
     heartbeat_ms: int = 75
     election_min_ms: int = 300
     election_max_ms: int = 500
+    election_bound_ms: int = 0
+    """The election timeouts adapt up to this. With 0 they are fixed."""
     snapshot_entries: int = 200
     segment_bytes: int = 65_536
     entry_commands_max: int = 4096
@@ -229,6 +232,16 @@ def _slow_node(rng: random.Random, voters: int) -> dict[str, Any]:
     return {"nodes": _target(rng, voters)[:1], "for_s": _duration(rng, 0.5, 8.0), "args": args}
 
 
+def _stalls(rng: random.Random, _voters: int) -> dict[str, Any]:
+    args = {"stall_s": round(rng.uniform(0.1, 1.5), 3), "every_s": round(rng.uniform(0.5, 3.0), 3)}
+    return {"for_s": _duration(rng, 2.0, 20.0), "args": args}
+
+
+def _changing_delay(rng: random.Random, _voters: int) -> dict[str, Any]:
+    args = {"round_trip_ms": rng.choice((100, 250, 400)), "every_s": round(rng.uniform(0.5, 5.0), 3)}
+    return {"for_s": _duration(rng, 2.0, 20.0), "args": args}
+
+
 def _slow_disk(rng: random.Random, voters: int) -> dict[str, Any]:
     return {
         "nodes": _target(rng, voters),
@@ -359,6 +372,10 @@ DAMAGED_TAIL = "damaged_tail"
 DAMAGE_SHARE = 0.4
 """The share of seeds in which the last batch of a WAL is corrupted."""
 DAMAGE_EVERY_S = 8.0
+STALLS, CHANGING_DELAY = "stalls", "changing_delay"
+ADAPTIVE_SHARE = 0.5
+"""The share of seeds whose election timeouts adapt. They also get stalls and changing delay."""
+DELAYS_EVERY_S = 30.0
 KINDS: dict[str, FaultGenerator] = {
     "kill": _kill,
     "power_cut": _power,
@@ -393,9 +410,13 @@ KINDS: dict[str, FaultGenerator] = {
     REJECT: _reject,
     SWITCH_MODE: _switch_mode,
     DAMAGED_TAIL: _damaged_tail,
+    STALLS: _stalls,
+    CHANGING_DELAY: _changing_delay,
 }
 """The generator of each fault kind."""
-SEPARATE_STREAM_KINDS = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL})
+SEPARATE_STREAM_KINDS = frozenset(
+    {REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL, STALLS, CHANGING_DELAY}
+)
 """These kinds use separate random streams, so the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(
@@ -460,6 +481,9 @@ def draw(
         _faults(rng, plan, without) + _replacements(seed, plan, without) + _stale_leader_faults(seed, plan, without)
     )
     faults += _resizes(seed, plan, without) + _damaged_tails(seed, plan, without)
+    if random.Random(f"adaptive {seed}").random() < ADAPTIVE_SHARE:
+        plan = replace(plan, election_bound_ms=ELECTION_BOUND_MS)
+        faults += _delay_faults(seed, plan, without)
     plan = plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))
     return replace(plan, delay_ms=_delay_ms(seed, plan), **_leadership_settings(seed, count, mode))
 
@@ -497,6 +521,17 @@ def _damaged_tails(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Faul
     faults, at_s = [], WARM_UP_S
     while (at_s := at_s + rng.expovariate(1 / DAMAGE_EVERY_S)) < plan.fault_s:
         faults.append(Fault(DAMAGED_TAIL, round(at_s, 4), **_damaged_tail(rng, plan.voters)))
+    return tuple(faults)
+
+
+def _delay_faults(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
+    rng = random.Random(f"delays {seed}")
+    faults, at_s = [], WARM_UP_S
+    while (at_s := at_s + rng.expovariate(1 / DELAYS_EVERY_S)) < plan.fault_s:
+        kind = rng.choice((STALLS, CHANGING_DELAY))
+        fault = Fault(kind, round(at_s, 4), **KINDS[kind](rng, plan.voters))
+        if kind not in without:
+            faults.append(fault)
     return tuple(faults)
 
 

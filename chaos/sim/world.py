@@ -112,6 +112,7 @@ class World:
         self.monitors = Monitors(self._rng("monitors"), lambda kind, text: self.add_note("*", kind, text))
         self.limits = limits(plan.retention_ms)
         self.network = Network(self.queue, self._rng("network"), link_conditions(plan))
+        self.network.has_pings = plan.election_bound_ms > 0
         self.network.on_message = self.monitors.on_delivered
         self.network.on_vote = self.monitors.on_vote_sent
         self.network.on_election = self.monitors.on_lease_message

@@ -60,6 +60,48 @@ class VoterStatus:
     connected: bool
 
 
+class DelayKind(StrEnum):
+    """What a voter had to wait for."""
+
+    ROUND_TRIP = "round_trip"
+    LEADER = "leader"
+    STALL = "stall"
+
+
+@dataclass(frozen=True, slots=True)
+class Delay:
+    """A delay that lengthened the election timeouts."""
+
+    kind: DelayKind
+    node_id: str
+    ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Timeouts:
+    """The range of election timeouts in force on one voter."""
+
+    min_ms: int
+    max_ms: int
+    bound_ms: int
+    """The highest value that ``max_ms`` can reach."""
+    delay: Delay | None = None
+    """The delay that they are based on; None while they have their configured values."""
+
+    @property
+    def reason(self) -> str:
+        """Why the timeouts have these values."""
+        if self.delay is None:
+            return "the settings fix them" if self.max_ms == self.bound_ms else "no recent delay calls for longer ones"
+        match self.delay.kind:
+            case DelayKind.ROUND_TRIP:
+                return f"a round trip to {self.delay.node_id} took {self.delay.ms} ms"
+            case DelayKind.LEADER:
+                return f"a message from the leader {self.delay.node_id} was {self.delay.ms} ms late"
+            case DelayKind.STALL:
+                return f"{self.delay.node_id} stalled for {self.delay.ms} ms"
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
     """A point-in-time view of the consensus state."""
@@ -78,6 +120,7 @@ class Status:
     leader_contact_s: float | None
     """Seconds since the last message from the leader; 0 on the leader, None if there has been none."""
     voters: Sequence[VoterStatus]
+    timeouts: Timeouts
     learners: Sequence[VoterStatus] = ()
     """Nodes that receive the log but do not vote yet."""
     standing: str = "member"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 MIB = 1024 * 1024
+ELECTION_BOUND_MS = 4000
+"""The longest that an election timeout grows. It is below the 5 s after which a silent node is declared dead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +16,8 @@ class RaftConfig:
     heartbeat_ms: int = 75
     election_min_ms: int = 300
     election_max_ms: int = 500
+    election_bound_ms: int = ELECTION_BOUND_MS
+    """The election timeouts grow with the delays that a voter sees, up to this. With 0 they are fixed."""
     snapshot_entries: int = 20_000
     entry_bytes_max: int = 8 * MIB
     entry_commands_max: int = 4096

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringraft.consensus.base import DelayKind
 from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import (
     Append,
@@ -31,6 +32,7 @@ from ringraft.consensus.status import StatusView
 from ringraft.consensus.tail_recovery import TailRecovery
 from ringraft.consensus.transfer import LeadershipTransfer
 from ringraft.consensus.voter_changes import MembershipDriver
+from ringraft.consensus.voters import VoterSet
 
 
 class Inbox:
@@ -40,6 +42,7 @@ class Inbox:
         self,
         *,
         log: RaftLog,
+        voter_set: VoterSet,
         membership: MembershipDriver,
         transfers: LeadershipTransfer,
         snapshots: Snapshots,
@@ -57,6 +60,7 @@ class Inbox:
         ``sync`` starts a sync of the write-ahead log when no step is needed. A step starts one itself.
         """
         self._log = log
+        self._voter_set = voter_set
         self._membership = membership
         self._transfers = transfers
         self._snapshots = snapshots
@@ -146,6 +150,15 @@ class Inbox:
         if delay_s is not None:
             self._log.campaign_within(delay_s)
         self._soon()
+
+    def on_round_trip(self, peer_id: str, took_s: float) -> None:
+        # A learner that is busy with a snapshot says nothing about the voters.
+        if not self._is_closed and self._voter_set.counts(peer_id):
+            self._log.timing.observe(took_s, DelayKind.ROUND_TRIP, peer_id)
+            self._leader_probe.note_round_trip(peer_id, took_s)
+
+    def election_timeout_s(self) -> float:
+        return self._log.timing.election_max_s
 
     def on_links_failed(self, error: Exception) -> None:
         self._on_failure(error)

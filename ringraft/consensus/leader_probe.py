@@ -7,12 +7,15 @@ node's vote request arrived before the refusal.
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
 
 HINT_DELAY_MS = 10
 """The first follower campaigns this long after the leader refuses a reconnect."""
 HINT_STAGGER_MS = 40
-"""Each further voter, in order of node id, waits this much longer, to avoid a split vote."""
+"""Each further voter, in order of node id, waits this much and one round trip longer, to avoid a split vote."""
+ROUND_TRIPS_KEPT = 8
+"""The shortest of this many round trips is taken as the distance to a voter, so that a stall does not count."""
 
 
 class LeaderProbe:
@@ -25,6 +28,15 @@ class LeaderProbe:
         self._leader_id: str | None = None
         """The last known leader."""
         self._is_hint_used = False
+        self._round_trips_s: dict[str, deque[float]] = {}
+
+    def note_round_trip(self, peer_id: str, took_s: float) -> None:
+        """Record a round trip to another voter."""
+        if peer_id not in self._round_trips_s:
+            voters = self._voters()
+            self._round_trips_s = {voter: kept for voter, kept in self._round_trips_s.items() if voter in voters}
+            self._round_trips_s[peer_id] = deque(maxlen=ROUND_TRIPS_KEPT)
+        self._round_trips_s[peer_id].append(took_s)
 
     def set_leader(self, leader_id: str | None) -> None:
         """Record a new leader. With None, the last known leader is kept."""
@@ -38,4 +50,6 @@ class LeaderProbe:
             return None
         self._is_hint_used = True
         rank = voters.index(self._node_id)
-        return (HINT_DELAY_MS + rank * HINT_STAGGER_MS + self._rng.uniform(0, HINT_DELAY_MS)) / 1000
+        distances_s = [min(self._round_trips_s[voter]) for voter in voters if voter in self._round_trips_s]
+        stagger_s = HINT_STAGGER_MS / 1000 + max(distances_s, default=0.0)
+        return (HINT_DELAY_MS + self._rng.uniform(0, HINT_DELAY_MS)) / 1000 + rank * stagger_s

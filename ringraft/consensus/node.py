@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Leadership, NotLeader, Replicated, SnapshotInfo, Status, Unavailable
+from ringraft.consensus.base import DelayKind, Leadership, NotLeader, Replicated, SnapshotInfo, Status, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.inbox import Inbox
@@ -145,17 +145,14 @@ class RaftNode:
             has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=context.on_removed,
             founding_prefix=context.founding_prefix,
         )  # fmt: skip
-        self._transfers = LeadershipTransfer(
-            log=log, voter_set=voter_set, timeout_s=election_s, is_drained=replicated.is_drained
-        )
+        self._transfers = LeadershipTransfer(log=log, voter_set=voter_set, is_drained=replicated.is_drained)
         self._leader_probe = LeaderProbe(own.node_id, voter_set.voters, context.rng)
         self.access = self._log_access()
         self.modes: ModeSwitch = ModeSwitch(self.access, context.modes, context.on_leadership)
-        self._view = StatusView(
-            voter_set=voter_set, log=log, snapshots=snapshots, replicated=replicated, config=config, clock=clock
-        )
+        self._view = StatusView(voter_set=voter_set, log=log, snapshots=snapshots, replicated=replicated, clock=clock)
         self.inbox = Inbox(
-            log=log, membership=self._membership, transfers=self._transfers, snapshots=snapshots, reads=self._reads,
+            log=log, voter_set=voter_set, membership=self._membership, transfers=self._transfers,
+            snapshots=snapshots, reads=self._reads,
             leader_probe=self._leader_probe, tail_recovery=self._tail_recovery, view=self._view,
             to_policy=self.modes.on_message, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self._fail,
         )  # fmt: skip
@@ -172,7 +169,6 @@ class RaftNode:
             clock=self._clock,
             disk=context.disk,
             directory=context.data_dir / LOG_DIRECTORY,
-            live_s=context.config.election_max_ms / 1000,
             has_begun=self.entries.has_begun,
             propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
             refuse_waiting=self._proposals.refuse_waiting,
@@ -296,7 +292,7 @@ class RaftNode:
             return
         heard_s = self.log.last_heard_leader_s
         if self.log.leader_id() is not None and heard_s is not None:
-            if (self._clock.monotonic_s() - heard_s) * 1000 < self._context.config.election_min_ms:
+            if self._clock.monotonic_s() - heard_s < self.log.timing.election_min_s:
                 return
         logger.info("starting an election action=campaign node=%s reason=%s", self.node_id, reason)
         self.log.campaign_within(0)
@@ -371,6 +367,7 @@ class RaftNode:
     def _step(self, late_s: float, is_for_proposals: bool) -> None:
         if not self.is_running:
             return
+        self.log.timing.observe(late_s, DelayKind.STALL, self.node_id)
         if late_s * 1000 > STALL_MS:
             # The leader's heartbeats may be waiting in a socket. Read them before starting an election.
             logger.warning(

@@ -13,7 +13,8 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Replicated
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, Timing
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost
+from ringraft.consensus.core.timing import Timing
 from ringraft.consensus.storage.disk import Disk
 from ringraft.consensus.storage.recovery import oldest_index
 from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore
@@ -108,11 +109,7 @@ def open_log(
         node_id=node_id,
         configuration=configuration,
         wal=wal,
-        timing=Timing(
-            heartbeat_s=config.heartbeat_ms / 1000,
-            election_min_s=config.election_min_ms / 1000,
-            election_max_s=config.election_max_ms / 1000,
-        ),
+        timing=Timing(config, node_id=node_id, clock=clock),
         clock=clock,
         rng=rng,
         host=host,

@@ -8,7 +8,6 @@ from typing import Final
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, Status, VoterStatus
-from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.snapshot.coordinator import Snapshots
 from ringraft.consensus.voters import VoterSet
@@ -26,14 +25,12 @@ class StatusView:
         log: RaftLog,
         snapshots: Snapshots,
         replicated: Replicated,
-        config: RaftConfig,
         clock: Clock,
     ) -> None:
         self._voter_set = voter_set
         self._log = log
         self._snapshots = snapshots
         self._replicated = replicated
-        self._config = config
         self._clock = clock
         self._heard_s: dict[str, float] = {}
 
@@ -57,11 +54,10 @@ class StatusView:
             last_index=log.last_index(),
             snapshot_index=self._snapshots.index,
             log_bytes=log.log_bytes(),
-            has_quorum=log.has_quorum()
-            if leads
-            else hears_leader and (contact_s or 0.0) * 1000 <= self._config.election_max_ms,
+            has_quorum=log.has_quorum() if leads else hears_leader and (contact_s or 0.0) <= log.timing.election_max_s,
             leader_contact_s=contact_s,
             voters=[self._voter_status(voter, now_s) for voter in self._voter_set.voters()],
+            timeouts=log.timing.timeouts,
             learners=[self._voter_status(learner, now_s) for learner in self._voter_set.learners()],
             standing=self._voter_set.status.state.name.lower(),
             leader_last_index=max(log.last_index(), log.leader_last_index),

@@ -28,12 +28,9 @@ class Transfer:
 class LeadershipTransfer:
     """Runs at most one transfer at a time. No entries are appended meanwhile, so that the target can catch up."""
 
-    def __init__(
-        self, *, log: RaftLog, voter_set: VoterSet, timeout_s: float, is_drained: Callable[[str], bool]
-    ) -> None:
+    def __init__(self, *, log: RaftLog, voter_set: VoterSet, is_drained: Callable[[str], bool]) -> None:
         self._log = log
         self._voter_set = voter_set
-        self._timeout_s = timeout_s
         self._is_drained = is_drained
         self._transfer: Transfer | None = None
 
@@ -62,7 +59,7 @@ class LeadershipTransfer:
             reason = f"{to} is not connected or has no vote yet" if to else "no other voter is connected"
             raise Unavailable("no_quorum", f"{reason}; this node remains the leader")
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self._transfer = Transfer(to, now_s + min(deadline_s, self._timeout_s), future)
+        self._transfer = Transfer(to, now_s + min(deadline_s, log.timing.election_max_s), future)
         return future
 
     def drive(self, now_s: float) -> None:

@@ -299,8 +299,10 @@ class VoterMembership:
         incarnation, position = self._relayed.get(node_id, (0, 0))
         heard, position = self._table.relays(self._clock.monotonic_s(), RELAYED_MAX, position)
         body = heartbeat_body(self._cluster_id, own, None, heard)
+        # A new connection with TLS takes three round trips, which between far voters is more than one interval.
+        timeout_s = 2 * self._timers.heartbeat_s
         try:
-            answer = parse_answer(await self._transport.send(address, body, timeout_s=self._timers.heartbeat_s))
+            answer = parse_answer(await self._transport.send(address, body, timeout_s=timeout_s))
         except (Unreachable, BadHeartbeat) as fault:
             log.debug("heartbeat failed action=heartbeat_failed to=%s fault=%s", node_id, fault)
             return None

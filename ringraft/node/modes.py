@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.consensus.config import ELECTION_BOUND_MS
 from ringraft.consensus.modes.bully import Bully, Grant
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.hybrid import Hybrid
@@ -80,13 +81,25 @@ class VoterLease:
         }
 
 
+def election_bound_ms(settings: Settings) -> int:
+    """Return the longest that Raft's election timeout may grow, or 0 if the user has set one of its two ends."""
+    implied = ("default", "raft.heartbeat_ms", f"profile {settings.membership.profile}")
+    if any(settings.origin(key) not in implied for key in ("raft.election_min_ms", "raft.election_max_ms")):
+        return 0
+    # A hung leader is replaced before it is declared dead, and before the items' leases need it.
+    return round(min(ELECTION_BOUND_MS, settings.membership.peer_timeout_s * 1000, settings.lease.default_s * 500))
+
+
 def times_of(settings: Settings) -> Times:
     """Return the timing of lease-based elections."""
     consensus = settings.consensus
+    lease_ms = round(consensus.lease_s * 1000)
     return Times(
-        lease_ms=round(consensus.lease_s * 1000),
+        lease_ms=lease_ms,
         renew_ms=round(consensus.renew_s * 1000),
         election_ms=settings.election_timeout_ms,
+        # A lease has to outlive its election.
+        election_bound_ms=lease_ms // 2 if consensus.election_timeout_s is None else 0,
         settle_ms=round(consensus.settle_s * 1000),
         drift_max=consensus.drift_max,
     )

@@ -48,7 +48,7 @@ from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import VoterMembership
 from ringraft.node import archive_tables
 from ringraft.node.joining import mode_conflict_message
-from ringraft.node.modes import modes, times_of
+from ringraft.node.modes import election_bound_ms, modes, times_of
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.reach.address_book import AddressBook
 from ringraft.replica.elections import Elections
@@ -215,6 +215,7 @@ class Voter:
                 heartbeat_ms=raft.heartbeat_ms,
                 election_min_ms=raft.election_min_ms,
                 election_max_ms=raft.election_max_ms,
+                election_bound_ms=election_bound_ms(settings),
                 snapshot_entries=raft.snapshot_entries,
                 entry_bytes_max=raft.entry_bytes_max,
                 entry_commands_max=raft.entry_commands_max,

@@ -13,6 +13,16 @@ class LogPositions(TypedDict):
     snapshot_index: int
 
 
+class ElectionTimeout(TypedDict):
+    """The range of election timeouts in force on this voter. ``max_ms`` can grow up to ``bound_ms``."""
+
+    min_ms: int
+    max_ms: int
+    bound_ms: int
+    is_lengthened: bool
+    reason: str
+
+
 class RaftStatus(LogPositions):
     mode: str
     role: Literal["leader", "follower", "candidate"]
@@ -22,6 +32,7 @@ class RaftStatus(LogPositions):
     log_bytes: int
     has_quorum: bool
     leader_contact_s: float | None
+    election_timeout: ElectionTimeout
     sync_p99_ms: float | None
     version: str
     voters: list[VoterStatus]

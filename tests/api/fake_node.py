@@ -38,6 +38,7 @@ from ringraft.consensus.base import (
     Role,
     SnapshotInfo,
     Status,
+    Timeouts,
     Unavailable,
     VoterStatus,
 )
@@ -106,6 +107,7 @@ class FakeLog:
             has_quorum=cluster.leader is not None,
             leader_contact_s=0.0 if leads else self.contact_s,
             voters=[VoterStatus(n, cluster.index, 0.1, cluster.is_connected) for n in others],
+            timeouts=Timeouts(300, 500, 4000),
             is_formed=not cluster.needs_forming or bool(cluster.nodes[self.node_id].replica.machine.tables.voters),
         )
 

@@ -41,6 +41,13 @@ async def raft_status(call: Call) -> RaftStatus:
         "log_bytes": status.log_bytes,
         "has_quorum": status.has_quorum,
         "leader_contact_s": status.leader_contact_s,
+        "election_timeout": {
+            "min_ms": status.timeouts.min_ms,
+            "max_ms": status.timeouts.max_ms,
+            "bound_ms": status.timeouts.bound_ms,
+            "is_lengthened": status.timeouts.delay is not None,
+            "reason": status.timeouts.reason,
+        },
         "sync_p99_ms": call.node.metrics.sync_p99_ms(),
         "version": ringraft.__version__,
         "voters": voters(call),

@@ -146,7 +146,7 @@ def _view(call: Call, lock: LockRecord) -> Lock:
 def _leader_view(call: Call) -> Lock:
     """Show the current leader in the form of a lease. Leadership is never derived from this response."""
     status = call.service.status()
-    election_s = call.node.settings.raft.election_max_ms / 1000
+    election_s = status.timeouts.max_ms / 1000
     holder, lease = status.acting_leader_id, call.node.leader_lease
     left_s = 0.0 if holder is None else max(0.0, election_s - (status.leader_contact_s or 0.0))
     if lease is not None and holder is not None:

@@ -90,6 +90,7 @@ def view(seen: Answer) -> RenderableType:
         f"cluster {cluster['cluster_id'] or 'none'}  leader {cluster['leader_id'] or 'none'}  term {cluster['term']}  "
         f"{cluster['mode']['consensus']}"
         + ("" if cluster["node_id"] == cluster["leader_id"] else f"  seen from {cluster['node_id']}"),
+        *election_timeout(seen),
         "",
         Table(("VOTER", "!ROLE", "?TERM#", "APPLIED#", "BEHIND#", "FSYNC P99#", "SEEN#", "?VERSION"), voters(seen)),
     ]
@@ -102,6 +103,18 @@ def view(seen: Answer) -> RenderableType:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
         parts += ["", Table(("WHEN#", "!EVENT", "DETAIL~"), map(_event, newest))]
     return Group(*parts)
+
+
+def election_timeout(seen: Answer) -> Iterator[Text]:
+    """One line with the longest election timeout among the voters, and its reason. Older releases report none."""
+    timeouts = {name: own["election_timeout"] for name, own in seen["voters"].items() if "election_timeout" in own}
+    if not timeouts:
+        return
+    name = max(timeouts, key=lambda name: timeouts[name]["max_ms"])
+    longest = timeouts[name]
+    where = f" on {name}" if any(timeout != longest for timeout in timeouts.values()) else ""
+    line = f"election timeout {longest['min_ms']} to {longest['max_ms']} ms{where}: {longest['reason']}"
+    yield Text(escape_controls(line))
 
 
 def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:

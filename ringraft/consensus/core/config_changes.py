@@ -15,8 +15,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, LogStore, Timing
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, LogStore
 from ringraft.consensus.core.safety import LogRecord, Progress
+from ringraft.consensus.core.timing import Timing
 
 
 @dataclass(slots=True)

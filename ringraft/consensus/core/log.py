@@ -29,7 +29,7 @@ from typing import Any
 from pysyncobj.node import Node
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Role
+from ringraft.consensus.base import DelayKind, Role
 from ringraft.consensus.core.config_changes import CommitGate, ConfigChanges
 from ringraft.consensus.core.follower import AppendReceiver, HeldAcks
 from ringraft.consensus.core.leader import Followers
@@ -52,9 +52,9 @@ from ringraft.consensus.core.pysyncobj_adapter import (
     LogHost,
     LogStore,
     Peer,
-    Timing,
 )
 from ringraft.consensus.core.safety import LogRecord, Progress, SafetyViolation
+from ringraft.consensus.core.timing import Timing
 from ringraft.consensus.storage.snapshot_store import Base
 
 logger = logging.getLogger(__name__)
@@ -96,12 +96,10 @@ class RaftLog(BareSyncObj):
         self._clock = clock
         self._rng = rng
         self._host = host
-        self._timing = timing
-        self._election = Election(
-            log=self, configuration=configuration, host=host, clock=clock, live_s=timing.election_min_s
-        )
+        self.timing = timing
+        self._election = Election(log=self, configuration=configuration, host=host, clock=clock, timing=timing)
         self._transfer_check = TransferCheck(
-            node_id=node_id, configuration=configuration, host=host, clock=clock, timeout_s=timing.election_min_s
+            node_id=node_id, configuration=configuration, host=host, clock=clock, timing=timing
         )
         self._appends = AppendReceiver(log=self, wal=wal, host=host)
         self._configuration = configuration
@@ -146,7 +144,7 @@ class RaftLog(BareSyncObj):
         """Whether a majority has responded to this leader within an election timeout."""
         now_s = self._clock.monotonic_s()
         heard_s = self._followers.majority_value(now_s, lambda progress: progress.last_contact_s or 0.0)
-        return heard_s > now_s - self._timing.election_max_s
+        return heard_s > now_s - self.timing.election_max_s
 
     def next_deadline_s(self) -> float:
         """The monotonic time at which ``tick`` must next be called."""
@@ -238,6 +236,7 @@ class RaftLog(BareSyncObj):
         if self.is_leader():
             self._count()
         if self._is_tick_due(now):
+            self.set_quorum_timeout(self.timing.election_max_s)
             self._onTick(0)
         elif self.is_behind():
             self._SyncObj__applyLogEntries()
@@ -407,6 +406,10 @@ class RaftLog(BareSyncObj):
             return False
         if self.is_leader() and term == self.term():
             raise SafetyViolation(f"{peer_id} and {self.node_id} are both the leader of term {term}")
+        if self._election.heard_s is not None and term == self.term() and peer_id == self.leader_id():
+            late_s = self._clock.monotonic_s() - self._election.heard_s - self.timing.heartbeat_s
+            if late_s > 0:
+                self.timing.observe(late_s, DelayKind.LEADER, peer_id)
         # The library sees an empty heartbeat and updates the term, role, leader and election timer.
         self.on_heartbeat(node, term)
         self._election.on_leader_message()
@@ -458,7 +461,7 @@ class RaftLog(BareSyncObj):
         confirmed = self.confirmed_round() if asked else 0
         self.contact(node.id)
         self._followers.answered(node.id, answer)
-        is_back = heard_s is None or self._clock.monotonic_s() - heard_s > self._timing.election_min_s
+        is_back = heard_s is None or self._clock.monotonic_s() - heard_s > self.timing.election_min_s
         return is_back or self.may_commit() or (asked and self.confirmed_round() > confirmed)
 
     def installed(self, peer_id: str, index: int) -> None:
@@ -499,7 +502,7 @@ class RaftLog(BareSyncObj):
 
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send a heartbeat."""
-        self._SyncObj__newAppendEntriesTime = self._clock.monotonic_s() + self._timing.heartbeat_s
+        self._SyncObj__newAppendEntriesTime = self._clock.monotonic_s() + self.timing.heartbeat_s
         self._followers.send(heartbeat=True)
 
     def _SyncObj__onBecomeLeader(self) -> None:
@@ -542,7 +545,7 @@ class RaftLog(BareSyncObj):
         The first follower campaigns early, and the next only if that election fails. A node without a leader draws from
         the whole range.
         """
-        low_s, high_s = self._timing.election_min_s, self._timing.election_max_s
+        low_s, high_s = self.timing.election_min_s, self.timing.election_max_s
         voters, leader_id = self._configuration.voters(), self.leader_id()
         if leader_id == self.node_id or leader_id not in voters or self.node_id not in voters:
             return self._rng.uniform(low_s, high_s)

@@ -23,6 +23,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.core.messages import PreVote, PreVoted, encode
 from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost
 from ringraft.consensus.core.safety import Votes, quorum_size
+from ringraft.consensus.core.timing import Timing
 from ringraft.consensus.storage.vote_floor import Position
 
 
@@ -64,16 +65,15 @@ class Election:
     """Pre-vote and leader stickiness for one node. PySyncObj runs the election itself."""
 
     def __init__(
-        self, *, log: Candidate, configuration: Configuration, host: LogHost, clock: Clock, live_s: float
+        self, *, log: Candidate, configuration: Configuration, host: LogHost, clock: Clock, timing: Timing
     ) -> None:
-        """The leader counts as alive for ``live_s`` seconds after its last message."""
         self.heard_s: float | None = None
         """The time of the last message from a leader."""
         self._log = log
         self._configuration = configuration
         self._host = host
         self._clock = clock
-        self._live_s = live_s
+        self._timing = timing
         self._dead_leader_id: str | None = None
         self._refused: dict[str, PreVote] = {}
         """Each peer's latest pre-vote that was refused only because the leader was alive."""
@@ -109,7 +109,7 @@ class Election:
         return self._live_until_s() if self._refused else math.inf
 
     def _live_until_s(self) -> float:
-        return 0.0 if self.heard_s is None else self.heard_s + self._live_s
+        return 0.0 if self.heard_s is None else self.heard_s + self._timing.election_min_s
 
     # Campaigning
 
@@ -205,21 +205,22 @@ class TransferCheck:
     """
 
     def __init__(
-        self, *, node_id: str, configuration: Configuration, host: LogHost, clock: Clock, timeout_s: float
+        self, *, node_id: str, configuration: Configuration, host: LogHost, clock: Clock, timing: Timing
     ) -> None:
-        """Responses later than ``timeout_s`` are ignored, because the leader has abandoned the transfer by then."""
+        """Responses after an election timeout are ignored, because the leader has abandoned the transfer by then."""
         self._node_id = node_id
         self._configuration = configuration
         self._host = host
         self._clock = clock
-        self._timeout_s = timeout_s
+        self._timing = timing
         self._term = 0
         self._until_s = 0.0
         self._reached: set[str] = set()
 
     def begin(self, request: PreVote) -> None:
         """Send ``request`` to the other voters."""
-        self._term, self._until_s, self._reached = request.term, self._clock.monotonic_s() + self._timeout_s, set()
+        self._term, self._reached = request.term, set()
+        self._until_s = self._clock.monotonic_s() + self._timing.election_min_s
         for voter in self._configuration.voters():
             if voter != self._node_id:
                 self._host.send(voter, encode(request))

@@ -11,7 +11,6 @@ import _socket
 import hashlib
 import socket
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 from zlib import crc32
@@ -24,6 +23,7 @@ from pysyncobj.transport import Transport
 
 from ringraft.consensus.base import Role
 from ringraft.consensus.core.messages import Message, PlainValues, RequestVote, Vote
+from ringraft.consensus.core.timing import Timing
 from ringraft.consensus.storage.recovery import LogEntry
 from ringraft.consensus.storage.snapshot_store import Base
 from ringraft.consensus.storage.vote_floor import Position
@@ -118,15 +118,6 @@ class Configuration(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Timing:
-    """Raft's timers in seconds. Each election timeout is drawn from its range."""
-
-    heartbeat_s: float
-    election_min_s: float
-    election_max_s: float
-
-
 class LibraryClock:
     """Holds the clock that PySyncObj reads. A node sets it to its own clock before it calls the library."""
 
@@ -187,12 +178,12 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
             appendEntriesPeriod=timing.heartbeat_s,
             raftMinTimeout=timing.election_min_s,
             raftMaxTimeout=timing.election_max_s,
-            # A leader without a quorum steps down after this long.
             leaderFallbackTimeout=timing.election_max_s,
             connectionTimeout=max(3.5, timing.election_max_s),
             commandsWaitLeader=False,
             journalFile=wal,
         )
+        self._conf = conf
         self._wal = wal
         self.linked: frozenset[str] = frozenset()
         """The ids of the connected peers."""
@@ -276,6 +267,10 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """(term, index) of the last entry. The log with the larger pair is more up to date."""
         _, index, term = self._wal[-1]
         return (term, index)
+
+    def set_quorum_timeout(self, timeout_s: float) -> None:
+        """Make a leader step down once no majority has responded for ``timeout_s``."""
+        self._conf.leaderFallbackTimeout = timeout_s
 
     def campaign_now(self) -> None:
         """Make the library start an election on its next tick."""

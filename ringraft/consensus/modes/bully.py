@@ -169,6 +169,7 @@ class Bully:
             self._do(self._core.receive(self._now_ms(), self._view(), peer_id, message))
 
     def drive(self) -> float:
+        self._core.set_multiple(self._access.log.timing.multiple)
         self._core.set_priority(self._access.priority(self._access.node_id, self._priority))
         self._do(self._core.tick(self._now_ms(), self._view()))
         if self._epoch != self._access.replicated.epoch:
@@ -253,7 +254,7 @@ class Bully:
     def _transfer_to(self, to: str) -> None:
         """Transfer Raft leadership to the lease holder, one attempt at a time. The holder repeats its request."""
         if self._transfer is None:
-            self._transfer = asyncio.ensure_future(self._access.transfer(to, self._times.election_ms / 1000))
+            self._transfer = asyncio.ensure_future(self._access.transfer(to, self._core.times.timeout_ms / 1000))
             self._transfer.add_done_callback(self._transfer_done)
 
     def _transfer_done(self, future: asyncio.Future[str]) -> None:

@@ -13,7 +13,7 @@
 - After a membership change, the old configuration renews the lease until a majority of the new one has. A new voter
   grants nothing for a full lease, so a growing cluster would otherwise have no leader. This only extends an epoch that
   is already won.
-- A holder that does not become the Raft leader within ``election_ms`` releases the lease.
+- A holder that does not become the Raft leader within ``timeout_ms`` releases the lease.
 """
 
 from __future__ import annotations
@@ -47,6 +47,10 @@ class Times:
     lease_ms: int = 10_000
     renew_ms: int = 2_000
     election_ms: int = 1_000
+    election_bound_ms: int = 0
+    """``election_ms`` grows with Raft's election timeouts, up to this. With 0 it is fixed."""
+    multiple: int = 1
+    """Raft's election timeouts in force, as a multiple of their configured values."""
     settle_ms: int = 5_000
     """How long a node must be eligible before it replaces a lower-ranked leader."""
     drift_max: float = 0.01
@@ -56,9 +60,14 @@ class Times:
         return int(duration_ms * (1 - self.drift_max) / (1 + self.drift_max))
 
     @property
+    def timeout_ms(self) -> int:
+        """The value of ``election_ms`` that is in force."""
+        return max(self.election_ms, min(self.multiple * self.election_ms, self.election_bound_ms))
+
+    @property
     def answer_ms(self) -> int:
         """How long a candidate waits for a higher-ranked node to respond."""
-        return self.election_ms // 5
+        return self.timeout_ms // 5
 
     @property
     def heartbeat_ms(self) -> int:
@@ -121,7 +130,7 @@ class LeaseCandidate:
         """The voters that have reported whether they hold the lease since this node became eligible."""
         self.stage_reason = ""
         """The reason for the last change of stage, for logging."""
-        self._times = times
+        self.times = times
         self._voter = voter
         self._number = first_number
         self._grants = Grants()
@@ -156,7 +165,7 @@ class LeaseCandidate:
     def counts_on(self, now_ms: int, voter: str) -> bool:
         """Whether ``voter`` has granted this node's current leader lease and that grant has not expired."""
         epoch, asked_ms = self._grants.granted.get(voter, (0, 0))
-        return epoch == self._grants.epoch > 0 and now_ms < asked_ms + self._times.shortened(self._times.lease_ms)
+        return epoch == self._grants.epoch > 0 and now_ms < asked_ms + self.times.shortened(self.times.lease_ms)
 
     def next_ms(self) -> int:
         """The time at which ``tick`` must next be called."""
@@ -175,7 +184,7 @@ class LeaseCandidate:
 
     @property
     def _takeover_ms(self) -> int:
-        return self._times.shortened(self._times.election_ms)
+        return self.times.shortened(self.times.timeout_ms)
 
     def _is_ready(self, now_ms: int, view: LogView) -> bool:
         is_backoff_over = now_ms >= self._backoff_until_ms or not self._has_released
@@ -222,14 +231,14 @@ class LeaseCandidate:
             return False
         assert self._eligible_since_ms is not None
         eligible_ms = now_ms - self._eligible_since_ms
-        if view.leader_id not in (self.node_id, *self.reported) and eligible_ms < 2 * self._times.heartbeat_ms:
+        if view.leader_id not in (self.node_id, *self.reported) and eligible_ms < 2 * self.times.heartbeat_ms:
             return False  # The Raft leader may hold the lease and not have announced it yet.
         others = [Rank.of(message.priority, name) for name, message in self._leading_rival(view)]
         if self._voter.stored.holder != self.node_id and self._voter.free_reason(now_ms, view) is None:
             others.append(self._voter.rank)
         if not others:
             return True
-        return self.rank > max(others) and eligible_ms >= self._times.settle_ms
+        return self.rank > max(others) and eligible_ms >= self.times.settle_ms
 
     def _leading_rival(self, view: LogView) -> list[tuple[str, Victory]]:
         """The node that announced that it holds the leader lease, if it is another node and also the Raft leader."""
@@ -253,7 +262,7 @@ class LeaseCandidate:
         if now_ms >= self._renew_at_ms:
             self._send_ask(now_ms, view.voters, self._grants.epoch)
             self._grants.refused.clear()
-            self._renew_at_ms = now_ms + self._times.renew_ms
+            self._renew_at_ms = now_ms + self.times.renew_ms
 
     # Campaigning
 
@@ -267,9 +276,9 @@ class LeaseCandidate:
         self._continue_inquiry(now_ms, view)
 
     def _continue_inquiry(self, now_ms: int, view: LogView) -> None:
-        """Wait ``answer_ms`` for all voters to respond, and up to ``election_ms`` for a majority."""
+        """Wait ``answer_ms`` for all voters to respond, and up to ``timeout_ms`` for a majority."""
         may_win = self._may_win(now_ms, view, self._answered)
-        self._until_ms = self._inquired_ms + (self._times.answer_ms if may_win else self._times.election_ms)
+        self._until_ms = self._inquired_ms + (self.times.answer_ms if may_win else self.times.timeout_ms)
         if may_win and (not self._unanswered or now_ms >= self._until_ms):
             self._ask(now_ms, view)
         elif now_ms >= self._until_ms:
@@ -291,7 +300,7 @@ class LeaseCandidate:
         self._answered.add(peer_id)
         if response.stands:
             self._leave(f"{peer_id} ranks higher and is a candidate")
-            self._backoff_until_ms, self._has_released = now_ms + self._times.election_ms, False
+            self._backoff_until_ms, self._has_released = now_ms + self.times.timeout_ms, False
         else:
             self._continue_inquiry(now_ms, view)
 
@@ -300,18 +309,18 @@ class LeaseCandidate:
             self._leave("no longer eligible")
             return
         self.stage = Stage.ASKING
-        self._until_ms = now_ms + self._times.election_ms
+        self._until_ms = now_ms + self.times.timeout_ms
         self._grants = Grants(first_number=self._number + 1)
         self._send_ask(now_ms, view.voters, 0)
 
     def _send_ask(self, now_ms: int, voters: tuple[str, ...], epoch: int) -> None:
         self._number += 1
-        self._ask_again_at_ms = now_ms + self._times.answer_ms
+        self._ask_again_at_ms = now_ms + self.times.answer_ms
         # Grants of requests older than a lease have already expired.
         asked = self._grants.asked_ms
-        self._grants.asked_ms = {n: ms for n, ms in asked.items() if now_ms - ms < self._times.lease_ms}
+        self._grants.asked_ms = {n: ms for n, ms in asked.items() if now_ms - ms < self.times.lease_ms}
         self._grants.asked_ms[self._number] = now_ms
-        ask = Ask(self._number, self.rank.priority, epoch, self._times.lease_ms, self._voter.stored.epoch)
+        ask = Ask(self._number, self.rank.priority, epoch, self.times.lease_ms, self._voter.stored.epoch)
         for voter in voters:
             self._send(voter, ask)
 
@@ -347,7 +356,7 @@ class LeaseCandidate:
         self.stage, self.stage_reason = Stage.HOLDING, ""
         self._end_ms, grants.voters = self._ends_ms(view.voters), view.voters
         self._not_leading_since_ms = None if view.leader_id == self.node_id else now_ms
-        self._renew_at_ms = now_ms + self._times.renew_ms
+        self._renew_at_ms = now_ms + self.times.renew_ms
         self.rival = None
         self._announce(now_ms, view)
 
@@ -358,7 +367,7 @@ class LeaseCandidate:
 
     def _ends_ms(self, voters: tuple[str, ...]) -> int:
         since_ms = self._grants.since_ms(voters)
-        return 0 if since_ms is None else since_ms + self._times.shortened(self._times.lease_ms)
+        return 0 if since_ms is None else since_ms + self.times.shortened(self.times.lease_ms)
 
     def refused(self, now_ms: int, view: LogView, peer_id: str, answer: Refused) -> None:
         """Handle a voter's refusal to grant the leader lease."""
@@ -389,7 +398,7 @@ class LeaseCandidate:
             self._send(voter, Release(self._number))
         # Each voter backs off for a different time, so that two candidates do not keep splitting the grants.
         place = view.voters.index(self.node_id) if self.node_id in view.voters else 0
-        backoff_ms = self._times.election_ms * (len(view.voters) + place) // max(1, len(view.voters))
+        backoff_ms = self.times.timeout_ms * (len(view.voters) + place) // max(1, len(view.voters))
         self._back_off(now_ms, view, reason, backoff_ms)
 
     def _back_off(self, now_ms: int, view: LogView, reason: str, backoff_ms: int) -> None:
@@ -422,7 +431,7 @@ class LeaseCandidate:
             self.rival = None
 
     def _announce(self, now_ms: int, view: LogView) -> None:
-        self._announce_at_ms = now_ms + self._times.heartbeat_ms
+        self._announce_at_ms = now_ms + self.times.heartbeat_ms
         epoch = self.epoch(now_ms)
         announcement = Heartbeat(self.rank.priority) if epoch is None else Victory(epoch, self.rank.priority)
         for voter in view.voters:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ringraft.consensus.base import ProposalError
 from ringraft.consensus.core.safety import quorum_size
@@ -132,7 +132,8 @@ class Hybrid(RaftPolicy):
             self._access.node_id,
             to,
         )
-        self._transfer = asyncio.ensure_future(self._access.transfer(to, self._times.election_ms / 1000))
+        times = replace(self._times, multiple=self._access.log.timing.multiple)
+        self._transfer = asyncio.ensure_future(self._access.transfer(to, times.timeout_ms / 1000))
         self._transfer.add_done_callback(lambda future: self._transfer_done(peer, future))
 
     def _transfer_done(self, peer: Peer, future: asyncio.Future[str]) -> None:

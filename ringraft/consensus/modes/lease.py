@@ -5,6 +5,7 @@ The inputs are messages and the current time. The outputs are messages to send a
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import NamedTuple
 
 from ringraft.consensus.modes.candidate import LeaseCandidate, Stage, Times
@@ -54,7 +55,7 @@ class ElectionCore:
     ) -> None:
         self.node_id = node_id
         self.times = times
-        self.voter = LeaseVoter(stored, now_ms=now_ms, takeover_ms=times.election_ms, lease_ms=times.lease_ms)
+        self.voter = LeaseVoter(stored, now_ms=now_ms, takeover_ms=times.timeout_ms, lease_ms=times.lease_ms)
         self.candidate = LeaseCandidate(
             node_id, priority=priority, times=times, voter=self.voter, first_number=max(first_number, stored.number)
         )
@@ -80,6 +81,12 @@ class ElectionCore:
         if priority != self.candidate.rank.priority:
             self.candidate.rank = Rank.of(priority, self.node_id)
         self.priorities[self.node_id] = priority
+
+    def set_multiple(self, multiple: int) -> None:
+        """Follow Raft's election timeouts, which are now ``multiple`` times their configured values."""
+        if multiple != self.times.multiple:
+            self.times = self.candidate.times = replace(self.times, multiple=multiple)
+            self.voter.takeover_ms = self.times.timeout_ms
 
     def next_ms(self) -> int:
         """The time at which ``tick`` must next be called."""

@@ -66,7 +66,7 @@ class LeaseVoter:
         lost its grant refuses all requests for ``lease_ms``.
         """
         self.stored = stored
-        self._takeover_ms = takeover_ms
+        self.takeover_ms = takeover_ms
         self._lease_ms = lease_ms
         self._granted_ms = now_ms
         self._until_ms = now_ms + stored.lease_ms
@@ -94,7 +94,7 @@ class LeaseVoter:
         if now_ms >= self._until_ms:
             return GrantReason.EXPIRED
         if view.leader_id not in (None, self.stored.holder):
-            if self._has_led or now_ms - self._granted_ms >= self._takeover_ms:
+            if self._has_led or now_ms - self._granted_ms >= self.takeover_ms:
                 return GrantReason.DEPOSED
         return None
 

@@ -41,8 +41,6 @@ class LogAccess:
     disk: Disk
     directory: Path
     """The directory of the write-ahead log."""
-    live_s: float
-    """The leader counts as alive for this long after its last message."""
     has_begun: Callable[[], bool]
     """Whether this node has applied the entry that begins its epoch."""
     propose: Callable[[Command, float], asyncio.Future[Outcome]]
@@ -78,7 +76,7 @@ class LogAccess:
         if log.is_leader():
             return self.node_id if log.has_quorum() else None
         heard_s = log.last_heard_leader_s
-        is_live = heard_s is not None and self.clock.monotonic_s() - heard_s <= self.live_s
+        is_live = heard_s is not None and self.clock.monotonic_s() - heard_s <= log.timing.election_max_s
         return log.leader_id() if is_live else None
 
     def has_caught_up(self) -> bool:

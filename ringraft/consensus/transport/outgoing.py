@@ -69,6 +69,8 @@ class Outgoing:
         """The timeout of the connection attempt in progress."""
         self.sending: asyncio.Task[None] | None = None
         """The sending task while the link is up. The link closes when this task ends."""
+        self.pinged_s: float | None = None
+        """The time of the oldest ping without an answer. It outlasts a connection, because a stall may break one."""
         self._dials = 0
         """The failed attempts since the peer was last connected or heard from."""
         self._endpoints: dict[str, tuple[str, int]] = {}

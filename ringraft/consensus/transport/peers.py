@@ -42,10 +42,14 @@ logger = logging.getLogger(__name__)
 
 PATH = "/raft/connect"
 HANDSHAKE_S = 2.0
-PING_S = 2.0
-"""The ping interval. A link is closed if a pong takes longer than half of it."""
-UNACKNOWLEDGED_MS_MAX = 1000
-"""A link is closed if TCP gets no acknowledgement for this long.
+PING_EVERY_S = 0.25
+"""The dialler's pause between a pong and the next ping. The round trips set the election timeouts."""
+PONG_S = 3.0
+"""The dialler closes a link if a pong takes longer than this."""
+IDLE_S = 4.0
+"""The acceptor pings a link that was silent for this long, and closes it if the pong takes longer than half of it."""
+UNACKNOWLEDGED_S = 1.0
+"""A link is closed if TCP gets no acknowledgement for this long, or for an election timeout if that is longer.
 
 TCP doubles its pause before each retransmission, so after a longer outage a new connection is faster.
 """
@@ -87,6 +91,14 @@ class LinkListener(Protocol):
 
     def on_refused(self, peer_id: str) -> None:
         """The peer's address refused a connection, which suggests that its process has exited."""
+        ...
+
+    def on_round_trip(self, peer_id: str, took_s: float) -> None:
+        """The peer's event loop answered a ping after ``took_s`` seconds."""
+        ...
+
+    def election_timeout_s(self) -> float:
+        """The longest election timeout in force."""
         ...
 
     def on_links_failed(self, error: Exception) -> None:
@@ -269,6 +281,7 @@ class PeerLinks:
                 if link.dialled == link.refused_at:
                     self.refusals.pop(link.peer_id, None)
                 if isinstance(error.os_error, ConnectionRefusedError) and link.dialled == link.preferred:
+                    link.pinged_s = None
                     self._listener.on_refused(link.peer_id)
                 pause_s = min(pause_s * 2, REDIAL_MAX_S)
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
@@ -289,7 +302,7 @@ class PeerLinks:
         try:
             async with asyncio.timeout(HANDSHAKE_S) as link.connecting:
                 socket = await self._session.ws_connect(
-                    self._channel.url(link.next_address()) + PATH, compress=0, heartbeat=PING_S,
+                    self._channel.url(link.next_address()) + PATH, compress=0, autoping=False,
                     max_msg_size=HELLO_BYTES_MAX, autoclose=True, **self._channel.towards(link.peer_id),
                 )  # fmt: skip
         finally:
@@ -297,7 +310,7 @@ class PeerLinks:
             watching.cancel()
         try:
             self._channel.voter(socket.get_extra_info("peercert"))
-            _limit_delays(socket)
+            self._limit_delays(socket)
             async with asyncio.timeout(HANDSHAKE_S):
                 version = await self._prove_dialling(socket, link.peer_id)
             link.linked(asyncio.get_running_loop().time() - begun_s, socket.get_extra_info("peername"))
@@ -312,16 +325,50 @@ class PeerLinks:
 
     async def _send_until_broken(self, link: Outgoing, socket: aiohttp.ClientWebSocketResponse) -> None:
         link.sending = sending = asyncio.create_task(link.send_all(socket))
-        closed = asyncio.create_task(_wait_closed(socket))
+        pong = asyncio.Event()
+        tasks = (
+            sending,
+            asyncio.create_task(self._keep_pinging(link, socket, pong)),
+            asyncio.create_task(_receive_pongs(socket, pong)),
+        )
         try:
-            await asyncio.wait((sending, closed), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             link.sending = None
-            for task in (sending, closed):
+            for task in tasks:
                 task.cancel()
-            for outcome in await asyncio.gather(sending, closed, return_exceptions=True):
+            for outcome in await asyncio.gather(*tasks, return_exceptions=True):
                 if isinstance(outcome, Exception) and not isinstance(outcome, (OSError, aiohttp.ClientError)):
                     raise outcome
+
+    async def _keep_pinging(self, link: Outgoing, socket: aiohttp.ClientWebSocketResponse, pong: asyncio.Event) -> None:
+        """Report round trips until cancelled. Raises TimeoutError if the peer stops answering.
+
+        These are WebSocket pings, which voters of every release answer.
+        """
+        loop = asyncio.get_running_loop()
+        while True:
+            if link.pinged_s is None:
+                link.pinged_s = loop.time()
+            pong.clear()
+            async with asyncio.timeout(PONG_S):
+                await socket.ping()
+                await pong.wait()
+            self._listener.on_round_trip(link.peer_id, loop.time() - link.pinged_s)
+            link.pinged_s = None
+            self._limit_delays(socket)
+            await asyncio.sleep(PING_EVERY_S)
+
+    def _limit_delays(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Limit how long messages can wait in the kernel's buffer, on platforms that support it."""
+        raw_socket = socket.get_extra_info("socket")
+        if raw_socket is None or raw_socket.fileno() < 0:
+            return
+        if hasattr(sockets, "TCP_NOTSENT_LOWAT"):
+            raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        if hasattr(sockets, "TCP_USER_TIMEOUT"):
+            limit_s = max(UNACKNOWLEDGED_S, self._listener.election_timeout_s())
+            raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_USER_TIMEOUT, round(limit_s * 1000))
 
     def _down(self, link: Outgoing) -> None:
         if link.is_up:
@@ -339,7 +386,7 @@ class PeerLinks:
             message = "rejected a Raft connection from a non-voter action=peer_refused node=%s from=%s: %s"
             self._log_refusal(logging.WARNING, message, request.remote, error)
             raise
-        socket = web.WebSocketResponse(compress=False, heartbeat=PING_S, max_msg_size=FRAME_BYTES_MAX)
+        socket = web.WebSocketResponse(compress=False, heartbeat=IDLE_S, max_msg_size=FRAME_BYTES_MAX)
         try:
             with self._handshakes.ask(request):
                 await socket.prepare(request)
@@ -474,15 +521,13 @@ class PeerLinks:
         return hmac.digest(key, signed, hashlib.sha256)
 
 
-def _limit_delays(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Limit how long messages can wait in the kernel's buffer, on platforms that support it."""
-    raw_socket = socket.get_extra_info("socket")
-    if raw_socket is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):
-        raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-    if raw_socket is not None and hasattr(sockets, "TCP_USER_TIMEOUT"):
-        raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX)
-
-
-async def _wait_closed(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Wait until an outgoing connection closes. Peers never send on it, so anything received means a close."""
-    await socket.receive()
+async def _receive_pongs(socket: aiohttp.ClientWebSocketResponse, pong: asyncio.Event) -> None:
+    """Set ``pong`` for each pong until an outgoing connection closes. Peers send no messages on it."""
+    while True:
+        frame = await socket.receive()
+        if frame.type is WSMsgType.PONG:
+            pong.set()
+        elif frame.type is WSMsgType.PING:
+            await socket.pong(frame.data)
+        else:
+            return

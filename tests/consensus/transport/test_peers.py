@@ -49,6 +49,7 @@ class RecordingListener:
         self.messages: list[tuple[str, Message]] = []
         self.up: set[str] = set()
         self.refused: list[str] = []
+        self.round_trips_s: list[float] = []
 
     def on_messages(self, peer_id: str, messages: list[Message]) -> None:
         self.messages += [(peer_id, message) for message in messages]
@@ -58,6 +59,12 @@ class RecordingListener:
 
     def on_refused(self, peer_id: str) -> None:
         self.refused.append(peer_id)
+
+    def on_round_trip(self, peer_id: str, took_s: float) -> None:
+        self.round_trips_s.append(took_s)
+
+    def election_timeout_s(self) -> float:
+        return 0.5
 
     def on_links_failed(self, error: Exception) -> None:
         raise error
