@@ -12,6 +12,8 @@ NAME_BYTES_MAX: Final = 255
 """The longest file name that Linux file systems allow."""
 OVERFLOW_NAME: Final = "ringraft-artifacts.tar"
 """The name of the archive that holds an item's remaining output files when its artifact list is full."""
+_OVERFLOW_FILE: Final = re.compile(r"overflow-[0-9a-f]{16}\.tar")
+"""Its name in an attempt's directory, which stores up to release 0.5 have recorded."""
 _ENCODED: Final = re.compile(r"filename\*=UTF-8''([^;\s]+)", re.IGNORECASE)
 _PLAIN: Final = re.compile(r'filename=(?:"([^"]*)"|([^;\s]+))', re.IGNORECASE)
 _RENAMES: Final = "; rename=true"
@@ -31,6 +33,8 @@ class FileName:
     def of(cls, path: str, *, renames: bool = False) -> FileName | None:
         """Return the last component of ``path`` as a safe file name, or None if there is no such component."""
         text = safe_name(path.rpartition("/")[2])
+        if _OVERFLOW_FILE.fullmatch(text):
+            text = OVERFLOW_NAME
         return cls(text, renames) if text else None
 
     @classmethod

@@ -223,7 +223,7 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
 
 
 def _archive(packed: list[Artifact], sources: Sources) -> Path:
-    path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"
+    path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"  # ``FileName`` makes that OVERFLOW_NAME in the store.
     with path.open("xb") as file, tarfile.open(fileobj=file, mode="w") as archive:
         for artifact in packed:
             assert artifact.path is not None

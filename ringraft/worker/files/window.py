@@ -27,6 +27,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
+from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.workdir import copy_file
@@ -243,7 +244,9 @@ def _intact(directory: Path, files: Files, sizes: Mapping[str, str]) -> dict[str
             continue
         with contextlib.suppress(OSError, ValueError):
             times, lengths, paths = zip(*sorted(_listed(f"{directory}/{time_ms}-{sha256}-{size}")), strict=True)
-            if list(times) == _times_of(time_ms, len(times)) and sum(lengths) == int(size):
+            # Releases up to 0.5 placed archives without unpacking them.
+            is_packed = len(paths) == 1 and FileName.of(paths[0]) == FileName(OVERFLOW_NAME)
+            if list(times) == _times_of(time_ms, len(times)) and sum(lengths) == int(size) and not is_packed:
                 found[sha256] = list(paths)
     return found
 
@@ -305,6 +308,8 @@ def unpack_overflow(archive: Path, directory: Path, time_ms: int) -> list[Path]:
                     raise tarfile.ReadError(
                         f"{member.name!r} in the artifact archive is not a regular file with a valid name"
                     )
+                if name.text == VIEWER_FILE:
+                    continue  # A worker of release 0.4 packs it with the games.
                 paths.append(directory / str(len(paths)) / name.text)
                 paths[-1].parent.mkdir()
                 with paths[-1].open("xb") as file:

@@ -2,20 +2,23 @@
 
 import asyncio
 import contextlib
-import io
-import tarfile
+import os
 from pathlib import Path
 
 import pytest
 
-from ringraft.base.filenames import OVERFLOW_NAME, FileName
+from ringraft.base.filenames import FileName
 from ringraft.data.files import Files
-from ringraft.data.store import Store
+from ringraft.data.store import NAMES, Store
 from ringraft.data.transfer import TransferFailed
-from ringraft.worker.files import window
+from ringraft.state.training.results import VIEWER_FILE, data_files
+from ringraft.worker.files import artifacts, window
+from ringraft.worker.files.artifacts import Sources
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.task import WINDOW_FILE, ArgumentError
 from tests.waiting import until
+
+GAMES = 12
 
 
 class Trainer:
@@ -31,6 +34,20 @@ class Trainer:
         sha256 = self.remote.put([content], len(content), name, FileName(name)).sha256
         self.items.append({"time_ms": 1000 * (len(self.items) + 1), "files": [{"sha256": sha256}]})
         return sha256
+
+    async def play_one_file_a_game(self):
+        """Store an item's output as its worker does, and return its archive. The file for the viewer is unmarked."""
+        (out := self.root / "out").mkdir()
+        for number in range(GAMES):
+            (out / f"{number:02}.sgf").write_text(f"{number:03}")
+        (out / VIEWER_FILE).write_text("[]")
+        files = Files(self.remote)
+        kept = await Staging(files).keep(None, Sources(self.root, self.root, out, collect=True), lambda _: None)
+        files.close()
+        listed = [{"sha256": sha256.hex()} for sha256, _ in data_files({}, kept.artifacts)]
+        self.items.append({"time_ms": 1000 * (len(self.items) + 1), "files": listed})
+        assert kept.artifacts[-1]["packed"] > 1
+        return kept.artifacts[-1]["sha256"]
 
     async def get(self, path, params):
         first, end = int(params["first"]), int(params.get("end", len(self.items)))
@@ -51,7 +68,8 @@ class Trainer:
 
 
 @pytest.fixture
-def trainer(tmp_path):
+def trainer(tmp_path, monkeypatch):
+    monkeypatch.setattr(artifacts, "PAYLOAD_BYTES_MAX", 600)
     made = Trainer(tmp_path)
     yield made
     made.files.close()
@@ -83,21 +101,28 @@ async def test_copies_go_when_they_leave_the_window_but_not_while_a_training_rea
 
 
 async def test_an_archive_of_excess_artifacts_is_unpacked_in_order_and_a_lost_file_is_named(trainer):
-    with tarfile.open(fileobj=(packed := io.BytesIO()), mode="w") as archive:
-        for number in range(12):
-            member = tarfile.TarInfo(f"{number}/game.sgf")
-            member.size = 2
-            archive.addfile(member, io.BytesIO(b"%02d" % number))
-    trainer.play(packed.getvalue(), OVERFLOW_NAME)
+    await trainer.play_one_file_a_game()
     trainer.remote.remove(lost := trainer.play(b"lost"))
     for _ in range(2):
         paths = await trainer.stage(0, 2)
-        assert [int(path.read_text()) for path in paths] == list(range(12)) and trainer.missing == [lost]
-        assert len({path.stat().st_mtime for path in paths}) == 12
+        assert [int(path.read_text()) for path in paths] == list(range(GAMES)) and trainer.missing == [lost]
+        assert len({path.stat().st_mtime_ns for path in paths}) == GAMES
     with pytest.raises(TransferFailed, match="no node has any"):
         await trainer.stage(1, 2)
     with pytest.raises(ArgumentError, match="had no games"):
         await trainer.stage(2, 2)
+
+
+async def test_an_archive_that_release_0_5_has_stored_and_placed_is_unpacked(trainer):
+    archive = await trainer.play_one_file_a_game()
+    name = "overflow-0123456789abcdef.tar"
+    (trainer.remote.root / NAMES / archive).write_text(name)
+    time_ms = trainer.items[0]["time_ms"] + len(trainer.items[0]["files"]) - 1
+    placed = trainer.windows.directory / "toy_2p" / f"{time_ms}-{archive}-{trainer.remote.size(archive)}" / name
+    placed.parent.mkdir(parents=True)
+    placed.write_bytes(trainer.remote.path(archive).read_bytes())
+    os.utime(placed, ns=(time_ms * window.MS,) * 2)
+    assert [int(path.read_text()) for path in await trainer.stage(0, 1)] == list(range(GAMES))
 
 
 async def test_a_workers_window_is_links_and_a_file_that_a_program_changed_is_fetched_again(trainer):
