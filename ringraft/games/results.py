@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 import msgpack
 
 from ringraft.base import packed_directory
+from ringraft.base.endings import ProgramFailed
 from ringraft.base.filenames import safe_name
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
@@ -36,7 +37,7 @@ NAMES_SHOWN: Final = 5
 COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
+    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files", "window_share",
     UNREAD_INPUTS,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
@@ -70,6 +71,11 @@ class Run:
         if data and not any(map(data_matcher(data), files)):
             what = f"left {_some(files)} in {{out}}, and selfplay.data ({', '.join(map(shown, data))}) matches nothing"
             raise self._wrong(what, "a file that matches: correct selfplay.data in game.yaml, or remove it to use all")
+        files = list(filter(data_matcher(data), files)) if data else files
+        empty = [name for name in files if not (self.out / name).stat().st_size]
+        if empty == files:
+            # A full disk or a broken driver does this on one machine only, so another attempt may succeed.
+            raise ProgramFailed(f"{self.stage} left only files of 0 bytes ({_some(empty)}); expected {expected}")
         if (rows := _count(result.get("rows"))) is not None:
             result["rows"] = rows
         elif needs_rows and result.get("rows") is not None:
@@ -77,6 +83,9 @@ class Run:
         games = num_games if result.get("games") is None else _count(result["games"])
         if not games:
             raise self._wrong(f"reported games = {shown(result['games'])}", "a whole number above 0, or no such key")
+        if empty and len(files) == games:
+            warning = f"{len(empty)} of the {games} games do not count, because their files have 0 bytes"
+            result, games = {"warning": f"{warning}: {_some(empty)}"} | result, games - len(empty)
         # Drop sha256, because planners would take it as the only file to train on.
         return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
 

@@ -241,6 +241,7 @@ def _training(item: _Item) -> Result:
     if files is None:
         files, missing = _named_files(item)
         files_list.write_bytes(b"".join(os.fsencode(path.absolute()) + b"\n" for path in files))
+    listed = len(files) + len(missing)
     if "files" in used and not item.stage.warm:
         files = _fitting(files, item.note, may_cut=item.config.get("is_default_window", False))
     if "files_dir" in used:
@@ -255,7 +256,8 @@ def _training(item: _Item) -> Result:
     # Named after the newest file, because a warm command may keep the games that it has read.
     item.inputs[f"{unread.GAMES} to {files[-1].parent.name}"] = files[::-1]
     run = yield from item.call({"model": item.model(), **state, **window, **totals})
-    return run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
+    result = run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
+    return result | ({"window_share": len(files) / listed} if len(files) < listed else {})
 
 
 def _named_files(item: _Item) -> tuple[list[Path], list[str]]:

@@ -75,7 +75,7 @@ def test_placeholders_fill_one_argument_each_and_pass_through_no_shell(task):
 
 
 def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(task):
-    script = 'echo "$LANG $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; touch "$out/a"'
+    script = 'echo "$LANG $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; echo > "$out/a"'
     made = task("selfplay", script, env={"X": "game", "Y": "game"}, selfplay={"env": {"Y": "stage"}}, setup=["make"])
     run(made)
     assert made.log.read_text() == f"C.UTF-8 game stage .\n{made.context.run}/result.json\n"
@@ -85,7 +85,7 @@ def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(
 
 
 def test_the_result_is_the_file_or_else_the_last_json_object_on_stdout(task):
-    printed = """touch "$out/a"; echo '{"games": 1}'; printf '50%%\\r{"games": 2, "loss": NaN}\\r\\n[3]\\n{done'
+    printed = """echo > "$out/a"; echo '{"games": 1}'; printf '50%%\\r{"games": 2, "loss": NaN}\\r\\n[3]\\n{done'
     echo '{"games": 4}' >&2"""
     result = run(task("selfplay", printed)).result
     assert (result["games"], result["loss"]) == (2, "NaN")
@@ -95,7 +95,7 @@ def test_the_result_is_the_file_or_else_the_last_json_object_on_stdout(task):
 
 def test_keys_that_cannot_be_stored_do_not_fail_the_item(task):
     printed = json.dumps({"moves": [0.5] * 10_000, "rng": 2**64, "plies": 9})
-    made = task("selfplay", f"touch $out/a; echo '{printed}'")
+    made = task("selfplay", f"echo > $out/a; echo '{printed}'")
     result = run(made).result
     assert (result["games"], result["plies"]) == (100, 9) and not result.keys() & {"moves", "rng"}
     assert "stored without ['moves', 'rng']" in made.log.read_text()
@@ -213,7 +213,7 @@ def test_seeds_fit_31_bits_differ_between_items_and_repeat_between_attempts(task
     ("work_type", "argument", "script", "words"),
     [
         ("selfplay", "", "touch games.db", "selfplay left no file in {out}"),
-        ("selfplay", "", """touch "$out/a"; echo '{"games": "x"}'""", "games = 'x'"),
+        ("selfplay", "", """echo > "$out/a"; echo '{"games": "x"}'""", "games = 'x'"),
         ("training", "", "", "train left no file"),
         ("training", "", 'touch "$out/a" "$out/b"', "2 files in {out} ('a', 'b')"),
         ("training", "", """touch "$out/a"; echo '{"model": "run.sh"}'""", "named the model 'run.sh'"),
@@ -309,9 +309,25 @@ def test_only_files_that_match_selfplay_data_are_training_data_also_in_the_archi
 def test_selfplay_whose_data_matches_nothing_or_whose_rows_are_needed_and_wrong_fails_with_the_fix(task):
     ending = run(task("selfplay", "touch $out/a.npy", selfplay={"data": "*.npz"}))
     assert not ending.retryable and "'a.npy'" in ending.error and "correct selfplay.data" in ending.error
-    script = """touch $out/a; echo '{"rows": "many"}'"""
+    script = """echo > $out/a; echo '{"rows": "many"}'"""
     assert run(task("selfplay", script)).result["rows"] == "many"
     assert "rows = 'many'" in run(task("selfplay", script, train={"command": ["t", "{total_rows}"]})).error
+
+
+def test_files_of_0_bytes_are_no_games(task):
+    others = "echo log > $out/log; echo [] > $out/games.viewer.jsonl"
+    ending = run(task("selfplay", f"touch $out/a.npz $out/b.npz; {others}", selfplay={"data": "*.npz"}))
+    assert ending.retryable and "0 bytes ('a.npz', 'b.npz')" in ending.error
+    script = "echo game > $out/1; touch $out/2 $out/3"
+    result = run(task("selfplay", script, config={"num_games": 3})).result
+    assert result["games"] == 1 and "2 of the 3 games" in result["warning"]
+    # Without one file for each game, an empty file may be a marker or an idle thread's.
+    assert run(task("selfplay", script, config={"num_games": 20})).result["games"] == 20
+
+
+def test_a_training_that_lacks_files_says_which_share_of_its_window_it_got(task):
+    assert run(task("training", "echo > $out/net", config={"files": [A, C]})).result["window_share"] == 0.5
+    assert "window_share" not in run(task("training", "echo > $out/net", config={"files": [A, B]})).result
 
 
 def test_training_gets_a_list_of_its_files_and_the_totals(task):

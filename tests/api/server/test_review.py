@@ -393,3 +393,23 @@ async def test_a_stranger_does_not_rename_a_stored_file(scene):
         await ok(api.request("PUT", path, data=b"net", headers=headers))
     await ok(scene.stranger.post("/data/replicate", {"sha256": path[-64:], "name": "net.txt"}))
     assert "net.onnx" in (await scene.admin.get(path))[2]["Content-Disposition"]
+
+
+def stored(name, content, **fields):
+    return {"name": name, "sha256": hashlib.sha256(content).hexdigest(), "bytes": len(content), **fields}
+
+
+async def test_the_viewers_file_is_no_training_data_although_its_worker_has_not_marked_it(scene):
+    item = await scene.given("selfplay", HEX | {"num_games": 2})
+    artifacts = [stored("games.bin", b"games"), stored("games.viewer.jsonl", b"[]")]
+    await ok(scene.complete(item, result={"games": 2}, artifacts=artifacts))
+    [listed] = (await ok(scene.admin.get("/datasets/hex5_2p/items")))["items"]
+    assert [file["sha256"] for file in listed["files"]] == [artifacts[0]["sha256"]]
+
+
+async def test_self_play_with_only_empty_files_is_refused_although_its_worker_has_not_looked(scene):
+    item = await scene.given("selfplay", HEX | {"num_games": 700})
+    artifacts = [stored("1.gz", b""), stored("games.viewer.jsonl", b"[]"), stored("rest.tar", b"headers", packed=699)]
+    refusal = await refused(scene.complete(item, result={"games": 700}, artifacts=artifacts), 409)
+    assert refusal["code"] == "conflict" and "on w1 left only files of 0 bytes" in refusal["detail"]
+    await ok(scene.complete(item, result={"games": 700}, artifacts=[*artifacts, stored("2.gz", b"game")]))

@@ -6,6 +6,7 @@ worker's own figures stay in the result, under ``reported_counts``.
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, Final
 
 from ringraft.api.server import game_catalog
@@ -16,11 +17,12 @@ from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.results import data_files
+from ringraft.state.training.results import data_files, is_viewer_file, stored_artifacts
 from ringraft.training.ratings.results import model_of
 
 OUTCOMES: Final = ("wins", "draws", "losses")
 REPORTED: Final = "reported_counts"
+EMPTY_FILE: Final = hashlib.sha256(b"").digest()
 
 Result = dict[str, Any]
 
@@ -57,6 +59,24 @@ def bounded(result: Result, asked: int, rows_per_game: int | None) -> Result:
         kept["rows"] = min(counts["rows"], asked * rows_per_game)
     cut = {name: counts[name] for name in sorted(kept) if kept[name] != counts[name]}
     return dict(sorted((result | kept | {REPORTED: cut}).items())) if cut else result
+
+
+def with_viewer_files_marked(artifacts: Any) -> Any:
+    """A self-play item's artifacts, in which no file for the viewer is data. Release 0.4 leaves them unmarked."""
+
+    def is_unmarked(one: Any) -> bool:
+        return isinstance(one, dict) and one.get("data") is not False and is_viewer_file(str(one.get("name")))
+
+    if not isinstance(artifacts, list) or not any(map(is_unmarked, artifacts)):
+        return artifacts
+    return [dict(sorted((one | {"data": False}).items())) if is_unmarked(one) else one for one in artifacts]
+
+
+def has_only_empty_files(result: Result, artifacts: Any) -> bool:
+    """Whether a self-play item would add files to its dataset, and all of them have 0 bytes."""
+    # An archive holds the smallest files.
+    archives = {sha256 for one, sha256 in stored_artifacts(artifacts) if "packed" in one}
+    return {sha256 for sha256, _ in data_files(result, artifacts)} - archives == {EMPTY_FILE}
 
 
 def without_excess_files(result: Result, artifacts: Any, most: int) -> tuple[Result, list[Any]] | None:

@@ -134,6 +134,8 @@ class Review:
             return op
         if stranger:
             op = self._checked(principal.node_id or "", item, op)
+        if item.spec.new.work_type == GAMES and item.spec.new.class_key:
+            op = _delivered(item, op)
         return self._bounded(item, op, stranger=stranger)
 
     async def _step(self, principal: Principal, op: Complete | Fail) -> Complete | Fail:
@@ -180,6 +182,18 @@ class Review:
             if cut := counts.without_excess_files(kept, unpacked(op.artifacts), max(1, asked) * quota.files_per_game):
                 return replace(op, result=strictjson.pack(cut[0]), artifacts=strictjson.pack(cut[1]))
         return op if kept is result else replace(op, result=strictjson.pack(kept))
+
+
+def _delivered(item: Item, op: Complete) -> Complete:
+    """A self-play item's completion with only games as its data, whatever its worker has checked. Raises Problem."""
+    assert item.grant is not None
+    listed = unpacked(op.artifacts)
+    artifacts = counts.with_viewer_files_marked(listed)
+    if counts.has_only_empty_files(unpacked_map(op.result), artifacts):
+        # After a conflict, a worker of any release reports a failure that is retried.
+        fix = "check the program and the disk there, and report the attempt as failed"
+        raise Problem("conflict", f"self-play on {item.grant.node_id} left only files of 0 bytes; {fix}")
+    return op if artifacts is listed else replace(op, artifacts=strictjson.pack(artifacts))
 
 
 REVIEW: web.AppKey[Review] = web.AppKey("review", Review)
