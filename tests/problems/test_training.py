@@ -170,7 +170,7 @@ def test_a_config_file_that_every_item_writes_is_no_repeat():
 
 def test_wasted_games_name_both_settings_and_either_ends_the_waste():
     run = Run()
-    run.generations(3, items=10)
+    run.generations(2, items=10)
     assert run.problems == {}
     run.generations(3, items=10)
     problem = run.problems["games_wasted"]
@@ -214,7 +214,6 @@ def test_the_use_of_games_equals_a_count_game_by_game(rounds, window_games):
         times += [0] * 2 * items
         for game in range(len(times))[-(window_games + window_games % 2) :]:
             times[game] += 1
-    times = times[next(game for game, count in enumerate(times) if count) :]
     used = len(times) - times.count(0)
     assert (run.use["used_games"], run.use["unused_games"]) == (used, times.count(0))
     assert run.use["times_trained"] == round(sum(times) / used, 2)
@@ -304,3 +303,24 @@ def test_playing_games_that_are_excluded_as_they_arrive_is_a_problem():
     run.add_game(2)
     run.play(1)
     assert run.problems == {}
+
+
+def import_files(run, count, **fields):
+    items = tuple((0, 10, 0, ((number.to_bytes(32), 9),)) for number in range(count))
+    run.done(ops.ImportGames(KEY, "", b"s" * 32, 0, items, **fields))
+
+
+@pytest.mark.parametrize(("fields", "unused"), [({}, 590), ({"window": (8, 0, 0)}, 0)])
+def test_imported_games_that_miss_the_window_were_never_trained_on_unless_an_export_says_so(fields, unused):
+    run = Run()
+    import_files(run, 60, **fields)
+    [lease] = run.take("training")
+    assert run.use is None
+    run.finish(lease, model=MODEL)
+    assert (run.use["used_games"], run.use["unused_games"]) == (10, unused)
+
+
+def test_games_that_a_training_did_not_get_were_never_trained_on():
+    run = Run()
+    run.generations(1, items=4, window_share=0.75)
+    assert (run.use["used_games"], run.use["unused_games"], run.use["times_trained"]) == (6, 2, 1)

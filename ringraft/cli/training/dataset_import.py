@@ -26,6 +26,7 @@ from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packer, scan
 
 REQUEST_FILES: Final = 200
@@ -117,7 +118,7 @@ def read_source(
 
 
 def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
-    """Make an item of each file, with an equal share of the games and rows."""
+    """Make an item of each file that can hold games, with an equal share of the games and rows."""
     files: dict[str, Path] = {}
     for given in paths:
         if not (found := list(_walk(given))):
@@ -129,13 +130,16 @@ def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
         raise _usage("--games and --rows need a PATH; give the files of games")
     stats = {path: path.stat() for path in files.values()}
     ordered = sorted(stats, key=lambda path: (stats[path].st_mtime_ns, path))
+    with_games = [path for path in ordered if stats[path].st_size and path.name != VIEWER_FILE]
+    if ordered and not with_games:
+        raise _usage(f"all {len(ordered)} files have 0 bytes or are a {VIEWER_FILE}; give the files of games")
 
     def share(total: int, number: int) -> int:
-        return total * (number + 1) // len(ordered) - total * number // len(ordered)
+        return total * (number + 1) // len(with_games) - total * number // len(with_games)
 
     items = [
         Played(share(games or 0, number), share(rows, number), max(0, stats[path].st_mtime_ns // 1_000_000), [path])
-        for number, path in enumerate(ordered)
+        for number, path in enumerate(with_games)
     ]
     described = json.dumps([(path.name, stats[path].st_size, stats[path].st_mtime_ns) for path in ordered])
     return Source(hashlib.sha256(described.encode()).hexdigest(), items)
@@ -221,7 +225,9 @@ async def upload(
         await _refuse_the_original(client, begun["dataset"], new[0])
     # The model and the state come before the games, which may start a training at once.
     trained = source.trained[-MODEL_HISTORY_MAX:]
-    others: dict[str, Any] = {"window": source.window, "models": [await put_model(client, one) for one in trained]}
+    others: dict[str, Any] = {"models": [await put_model(client, one) for one in trained]}
+    # A window tells the cluster that the games have been trained on.
+    others["window"] = source.window if trained or source.model or source.state else None
     others["model"] = source.model and await put_model(client, source.model)
     others["state"] = source.state and await _put_state(client, source.state)
     if not may_replace:

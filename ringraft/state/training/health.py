@@ -10,6 +10,8 @@ from ringraft.state.training.datasets import TOTAL_MAX
 from ringraft.state.training.records import DatasetRecord, Health, Use
 
 HEALTH_SINCE = 8
+NEW_GAMES_SINCE = 10
+"""The command version since which the games that precede a run's first training are new to it."""
 HEALTHY = Health()
 
 
@@ -41,10 +43,16 @@ def health_of(dataset: DatasetRecord | None) -> Health:
     return (dataset and dataset.health) or HEALTHY
 
 
+def is_untrained(dataset: DatasetRecord) -> bool:
+    """Whether no training has had any of a dataset's games. A fork or an export brings the window of those that had."""
+    decided = health_of(dataset).decided
+    return not dataset.games_from and (dataset.window is None if decided is None else decided == 0)
+
+
 def use_view(dataset: DatasetRecord | None) -> GamesUsed | None:
     """The use of a dataset's games as the API shows it; None before the first training or repeated game."""
     health = health_of(dataset)
-    if health.decided is None and not health.repeated_games:
+    if not health.decided and not health.recent_use and not health.repeated_games:
         return None
 
     def ratios(use: GamesUse) -> UseRatios:

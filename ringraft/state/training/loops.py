@@ -16,6 +16,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals, excluded_games, games_of
 from ringraft.state.training.exclusions import filter_of
+from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
 
 LOOPS_SINCE = 7
@@ -169,6 +170,8 @@ def with_new_games(tables: TrainingTables, loop: LoopRecord, size: WindowSize) -
     dataset = games_of(tables, loop.key)
     totals = Totals(*dataset.totals)
     seen = _games_at_last_training(tables, loop.key, dataset.born)
+    if seen is None and tables.version >= NEW_GAMES_SINCE and dataset.key == loop.key and is_untrained(dataset):
+        seen = 0
     if seen is None:
         new_games = tables.loop_usage[loop.loop_id].games
     else:

@@ -35,6 +35,7 @@ from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
 from ringraft.state.training.decide.volume import with_closed
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
+from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
@@ -176,6 +177,8 @@ def follow_training(tables: TrainingTables, new: NewItem, at: EntryContext) -> D
     dataset = tables.datasets.get(key_of(new))
     if dataset is None or dataset.window == new.window:
         return None
+    if tables.version >= NEW_GAMES_SINCE and is_untrained(dataset):
+        dataset = replace(dataset, health=replace(health_of(dataset), decided=0))
     return Decision(Done({}), records={("dataset", dataset.key): replace(dataset, window=new.window)})
 
 

@@ -17,7 +17,7 @@ from ringraft.state.queue.records import End, Item
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, Totals, Window, excluded_games, key_of
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
-from ringraft.state.training.health import HEALTH_SINCE, GamesUse, health_of
+from ringraft.state.training.health import HEALTH_SINCE, NEW_GAMES_SINCE, GamesUse, health_of
 from ringraft.state.training.records import DatasetRecord, Finding, Health, Suspect, TrainingTables
 from ringraft.state.training.results import data_files, wants_more_games
 
@@ -141,11 +141,15 @@ def _with_trained(
     if span is None or span[0] != dataset.born or dataset.games_from:
         return health
     first, end = Totals(*span[1]).games, Totals(*span[2]).games
-    # The games before the first training's window were played for another run, or were imported.
+    games, share = max(0, Window(span, item.spec.new.left_out).totals.games), result.get("window_share")
+    if tables.version >= NEW_GAMES_SINCE and isinstance(share, float) and 0 <= share < 1:
+        # The files that have expired, or that a command line cannot hold, are the oldest.
+        first, games = first + games - round(games * share), round(games * share)
+    # The games before the first window of a fork or of an export were played for another run.
     decided = first if health.decided is None else health.decided
     passes = result.get("passes")
     passes = passes if isinstance(passes, int | float) and 0 <= passes <= PASSES_MAX else 1
-    use, games = GamesUse(max(0, first - decided)), max(0, Window(span, item.spec.new.left_out).totals.games)
+    use = GamesUse(max(0, first - decided))
     if has_trained:
         used = max(0, end - max(first, decided))
         if used and item.spec.new.left_out is not None:
