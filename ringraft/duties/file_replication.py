@@ -35,6 +35,7 @@ from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
 from ringraft.state.commands import RecallModels
+from ringraft.state.pools.machines import is_given_back
 from ringraft.state.training.decide.promotion import FORMER_MAX, FORMER_SINCE
 from ringraft.training.history.models import promoted_models
 
@@ -167,8 +168,11 @@ class FileReplicator(Duty):
         retention_of = self.retention.of
         if in_use is not None:
             self._in_use = in_use
-        for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
-            catalog.forget(node_id)
+        for name, site in self.sites().items():
+            # A machine that its pool has given back will not return with its copies.
+            is_deleted = not site.is_up and is_given_back(self._tables, name)
+            if is_deleted or now_s - catalog.nodes[name].at_s > ABSENCE_GRACE_S:
+                catalog.forget(name)
         await _in_slices(catalog.sweep())
         planner = Planner(
             self.sites(),

@@ -47,6 +47,8 @@ class PoolProblem(NamedTuple):
     detail: str
     fix: str
     is_outage: bool = False
+    machines: tuple[str, ...] = ()
+    """The node ids of the machines that have it, if it must last on one of them to be told."""
 
 
 def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
@@ -89,7 +91,9 @@ def _workers_down(record: PoolRecord, machines: Sequence[MachineRecord]) -> Pool
         "see the machine's log at the provider, and check that it can reach the voters' addresses; it is given back "
         f"at the latest after boot_timeout_s ({pool_of(record.order).boot_timeout_ms / 1000:g} s)"
     )
-    return PoolProblem(record.name, "pool_worker_down", False, detail, fix)
+    return PoolProblem(
+        record.name, "pool_worker_down", False, detail, fix, machines=tuple(one.node_id for one in machines)
+    )
 
 
 def failing(tables: Tables, record: PoolRecord, *, needs_person: bool) -> PoolProblem:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -191,8 +191,13 @@ def _is_unused(gpu: GpuUse, settings: NotifySettings) -> bool:
     return (gpu.measures["unused_s"] or 0) > min(UNUSED_S, settings.idle_s)
 
 
-def unused_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
-    """The GPUs that programs have leased and leave idle. One for all, because the cause is mostly the program."""
+def unused_gpus(
+    machines: Sequence[Machine], settings: NotifySettings, loop_items: Container[str] = ()
+) -> Iterator[Problem]:
+    """The GPUs that programs have leased and leave idle. One for all, because the cause is mostly the program.
+
+    While most leased GPUs are in use, one of ``loop_items`` that leaves its GPU idle hangs, which has its own cure.
+    """
     found = [(one, gpu) for one in machines if one.is_up for gpu in one.gpus if _is_unused(gpu, settings)]
     if not found:
         return
@@ -202,8 +207,15 @@ def unused_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterat
     work_id = next((work_id for _, gpu in found for work_id in gpu.work_ids), None)
     command = "ringraft work list" if work_id is None else f"ringraft work logs {work_id}"
     fix = f"see whether the program hangs or runs on the CPU: {command}"
-    is_paid = any(one.cost_per_hour for one, _ in found)
-    notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S)) if is_paid else None
+    leased = sum(bool(gpu.work_ids) for one in machines if one.is_up for gpu in one.gpus)
+    timed = []
+    for one, gpu in found:
+        is_hang = 2 * len(found) < leased and all(work_id.lower() in loop_items for work_id in gpu.work_ids)
+        if one.cost_per_hour and not is_hang:
+            timed.append(f"{one.member.node_id}:{gpu.index}")
+    notice = None
+    if timed:
+        notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S), timed=tuple(timed))
     yield Problem("gpus_unused", "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
 
 

@@ -39,7 +39,7 @@ def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySe
         title = f"Pool {one.pool} {TITLES.get(one.code, 'needs attention')}"
         after_s = min(OUTAGE_S, settings.stuck_s) if one.is_outage else 0.0
         after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else after_s
-        notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s)
+        notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s, one.machines)
         severity = ERROR if one.is_urgent else WARNING
         fix = one.fix if "ringraft " in one.fix else f"{one.fix}; see ringraft pool show {one.pool}"
         yield Problem(one.code, one.pool, severity, one.detail, fix, "machines", notice=notice)

@@ -61,6 +61,11 @@ class Notice(NamedTuple):
     """
     after_s: float = 0.0
     """How long it must have lasted."""
+    timed: tuple[str, ...] = ()
+    """If the problem stands for several things, such as items or machines: their names.
+
+    One of them must have lasted ``after_s`` by itself. Otherwise short faults that overlap would add up.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted
-from ringraft.scheduling import copies
+from ringraft.scheduling import hangs
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
@@ -29,7 +29,9 @@ RESTARTED_MAX: Final = 1000
 RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
 COPY_STARTS_S: Final = 60.0
-"""A hang is told only if no copy starts within this time, or if the copy is overdue too."""
+"""A hang is told only if no copy starts within this time, or if the copy hangs too."""
+ENDS_SOON_MS: Final = 86_400_000
+"""Nor is it told if the item's time limit is shorter than this."""
 
 
 def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
@@ -54,8 +56,10 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         due, title, keys = _due_shapes(tables, loop, live), f"Loop {name} ({loop.key}) is stuck", (f"stuck:{name}",)
         notice: Notice | None = Notice("loop_failed", title, keys, settings.stuck_s)
         fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
-        why = next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
-        why = why_delayed(tables, loop) or why
+        why = why_delayed(tables, loop)
+        if not why and (waiting := [item for item in live if item.waiting]):
+            why = f"its item {waiting[0].spec.work_id} is {waiting[0].waiting}"
+            notice = Notice("loop_failed", title, keys, settings.stuck_s, tuple(item.spec.id for item in waiting))
         if held := min((shape.type_and_variant for shape in due if is_quarantined(tables, shape)), default=None):
             (why, fix), since_ms = _quarantine(tables, held), tables.faults[held].since_wall_ms
             notice = Notice("loop_failed", title, (*keys, f"quarantine:{name}:{since_ms}"), SETTLE_S)
@@ -141,9 +145,11 @@ def restarting_items(tables: Tables) -> Iterator[Problem]:
 def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
     """One for each variant or experiment with items that run many times longer than those before them."""
     items_by_key: dict[str, list[Item]] = {}
-    for item in copies.hung_items(tables, log_ms):
+    for item in hangs.hung_items(tables, log_ms):
         items_by_key.setdefault(key_of(item.spec.new), []).append(item)
-    for key, (item, *others) in sorted(items_by_key.items()):
+    for key, items in sorted(items_by_key.items()):
+        uncured = [item for item in items if not _will_be_cured(tables, item, log_ms)]
+        item = (uncured or items)[0]
         assert item.grant is not None
         name = item.spec.work_id
         took_ms = usual_ms(tables, item)
@@ -152,17 +158,24 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
             f"{item.spec.new.work_type} {name} has run for {ran_ms(item.grant, log_ms) / 1000:,.0f} s on "
             f"{item.grant.node_id}, and {usual}"
         )
-        cure_s = COPY_STARTS_S
         if item.spec.id in tables.copies:
-            cure_s += copies.TRAINING_MARGIN * (took_ms or 0) / 1000
             copy = tables.copies[item.spec.id].grant
             cause += f", and a copy has run for {ran_ms(copy, log_ms) / 1000:,.0f} s on {copy.node_id}"
-        if others:
-            cause += f" (and {counted(len(others), 'more item')})"
-        holder = item.grant.node_id
-        fix = f"if it hangs, restart {holder}, and give the stage a timeout_s; read ringraft work logs {name}"
-        notice = Notice("loop_failed", f"An item of {key} seems to hang", after_s=cure_s)
+        if len(items) > 1:
+            cause += f" (and {counted(len(items) - 1, 'more item')})"
+        fix = f"a copy or a timeout will end it; to find the cause, read ringraft work logs {name}"
+        notice = None
+        if uncured:
+            holder = item.grant.node_id
+            fix = f"if it hangs, restart {holder}, and give the stage a timeout_s; read ringraft work logs {name}"
+            timed = tuple(item.spec.id for item in uncured)
+            notice = Notice("loop_failed", f"An item of {key} seems to hang", after_s=COPY_STARTS_S, timed=timed)
         yield Problem("items_hung", key, WARNING, cause, fix, page_of("item", name), notice=notice)
+
+
+def _will_be_cured(tables: Tables, item: Item, log_ms: int) -> bool:
+    ends_soon = not item.has_exited and hangs.timeout_ms(tables, item, item.holders()[0]) < ENDS_SOON_MS
+    return ends_soon or hangs.has_healthy_copy(tables, item, log_ms)
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

@@ -3,8 +3,8 @@
 A free worker gets a copy of an item that its loop waits for, if the item is overdue or its holder is so much slower
 that the copy should end first. The first result counts, and nothing is stopped before there is one.
 
-An item that seems to hang gets a copy even if nothing waits for it. And a new worker with nothing to do gets a copy of
-some games, because it would otherwise never be measured. Such trials run one at a time.
+An item that seems to hang (``hangs.py``) gets a copy even if nothing waits for it. And a new worker with nothing to do
+gets a copy of some games, because it would otherwise never be measured. Such trials run one at a time.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from itertools import islice
 from statistics import median
 from typing import Final, NamedTuple
 
-from ringraft.scheduling import speeds
+from ringraft.scheduling import hangs, speeds
 from ringraft.state.commands import Claim, EndCopy
 from ringraft.state.queue.decide.claim import could_claim, spare_of
 from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
@@ -26,7 +26,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import is_awaited
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.loops import loop_of
-from ringraft.state.training.runs import SELFPLAY, STAGES, Size, size_of
+from ringraft.state.training.runs import SELFPLAY, Size, size_of
 
 OVERDUE: Final = 1.5
 """An item is overdue when it has run this many times as long as the longest of its predecessors."""
@@ -34,11 +34,6 @@ HICCUP_MS: Final = 10_000
 """No item is overdue before this time, unless its holder is slower. Any machine may stall for some seconds."""
 TRAINING_MARGIN: Final = 2
 """A training must be this much further behind, because its copy first downloads the whole window."""
-HUNG: Final = 5
-HUNG_MS_MIN: Final = 60_000
-"""An item seems to hang when it has run ``HUNG`` times the median of its predecessors, and at least this long."""
-UNMEASURED_HUNG_MS: Final = 3_600_000
-"""One without predecessors, such as a first training, seems to hang after this time, unless it has a time limit."""
 FIRST_RUN_MS: Final = 1_800_000
 """A worker's first run of a kind may compile or tune its engine. Even if it is beaten, it gets at least this long."""
 LOOKED_AT_MAX: Final = 512
@@ -70,7 +65,7 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
             continue
         if (worker, new.work_type) in tables.worker_faults or not can_start(tables, first.spec.shape, spare):
             continue
-        behind += _hung_among(tables, items, log_ms)
+        behind += hangs.hung_among(tables, items, log_ms)
         if not _has_queue(tables, first) and is_awaited(tables, first, work_types, spare):
             behind += _behind_among(tables, items, worker, log_ms)
         if new.work_type == SELFPLAY and not speeds.self_play_of(tables, worker, new.class_key):
@@ -98,10 +93,6 @@ def _has_queue(tables: Tables, item: Item) -> bool:
     return waiting is not None and tables.items[waiting[-1]].spec.new.group == item.spec.new.group
 
 
-def _urgency(item: Item) -> tuple[int, int]:
-    return STAGES.index(item.spec.new.work_type), item.spec.seq
-
-
 def _allowed(tables: Tables, items: Iterable[Item], worker: str) -> list[Item]:
     """Those of the items that the worker may copy, each once and the most urgent first."""
     allowed = {}
@@ -112,7 +103,7 @@ def _allowed(tables: Tables, items: Iterable[Item], worker: str) -> list[Item]:
         is_unwanted = worker in (*tried, *failed, *item.spec.new.avoided_nodes)
         if not is_unwanted and len(tried) < COPIES_MAX and may_copy(tables, item, worker):
             allowed[item.spec.id] = item
-    return sorted(allowed.values(), key=_urgency)
+    return sorted(allowed.values(), key=hangs.urgency)
 
 
 class Patience(NamedTuple):
@@ -130,7 +121,7 @@ def _behind_among(tables: Tables, items: Iterable[Item], worker: str, log_ms: in
     for item in items:
         assert item.grant is not None
         holder = item.grant.node_id.lower()
-        alike = (holder, size_of(item))
+        alike = (holder, size_of(tables, item))
         if alike not in known:
             known[alike] = _patience(tables, item, holder, worker)
         ran_ms = speeds.ran_ms(item.grant, log_ms)
@@ -143,14 +134,14 @@ def _patience(tables: Tables, item: Item, holder: str, worker: str) -> Patience:
     is_measured = bool(speeds.self_play_of(tables, worker, variant))
     if holder == worker or (is_measured and speeds.is_slower(tables, variant, worker, holder)):
         return Patience(0, math.inf)
-    times_ms = speeds.times_ms(speeds.predecessors(tables, item), item)
+    times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)
     overdue_ms = OVERDUE * max(times_ms, default=math.inf)
     if item.spec.new.work_type == TRAINING:
         overdue_ms *= TRAINING_MARGIN
     slowness = _slowness(tables, item, holder, worker)
     if slowness == 1:
         return Patience(0, max(HICCUP_MS, overdue_ms))
-    own_times_ms = speeds.times_ms(speeds.runs_of(tables, worker, size_of(item).kind), item)
+    own_times_ms = speeds.times_ms(tables, speeds.runs_of(tables, worker, size_of(tables, item).kind), item)
     copy_ms = median(own_times_ms or times_ms or [math.inf])
     return Patience((slowness - 1) * copy_ms, overdue_ms)
 
@@ -158,10 +149,11 @@ def _patience(tables: Tables, item: Item, holder: str, worker: str) -> Patience:
 def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
     """How many times as long as the worker its holder should take for the item; 1 unless it is slower."""
     variant = item.spec.new.class_key
-    kind = size_of(item).kind
+    kind = size_of(tables, item).kind
     by_games = speeds.slowness(tables, variant, holder, worker)
-    if item.spec.new.work_type == TRAINING and (trainings := speeds.runs_of(tables, holder, kind)):
-        if own_trainings := speeds.runs_of(tables, worker, kind):
+    if item.spec.new.work_type == TRAINING and speeds.has_trained(tables, holder):
+        trainings, own_trainings = speeds.runs_of(tables, holder, kind), speeds.runs_of(tables, worker, kind)
+        if trainings and own_trainings:
             return speeds.compare(trainings, own_trainings)
         # A trainer's own trainings slow its games down.
         return by_games if by_games >= TRAINING_MARGIN * speeds.SLOWER else 1
@@ -174,20 +166,12 @@ def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
 # -- items that seem to hang -------------------------------------------------------------------------------------
 
 
-def hung_items(tables: Tables, log_ms: int) -> list[Item]:
-    """The running items of loops and campaigns that seem to hang, the most urgent first."""
-    lists = (*tables.indexes.loop_leases.values(), *tables.indexes.campaign_items.values())
-    items = [tables.items[work_id] for work_id in set().union(*lists)]
-    running = [item for item in items if item.is_leased and item.spec.new.work_type in STAGES]
-    return sorted(_hung_among(tables, running, log_ms), key=_urgency)
-
-
 def hung_without_copy(tables: Tables, log_ms: int) -> Iterator[Item]:
     """The trainings and matches of active loops that seem to hang, and run only once."""
     for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
         if shape.work_type != SELFPLAY:
             items = (tables.items[work_id] for work_id in work_ids if work_id not in tables.copies)
-            yield from (item for item in _hung_among(tables, items, log_ms) if _is_active(tables, item))
+            yield from (item for item in hangs.hung_among(tables, items, log_ms) if _is_active(tables, item))
 
 
 def worker_to_clear(tables: Tables, item: Item) -> str | None:
@@ -202,32 +186,6 @@ def worker_to_clear(tables: Tables, item: Item) -> str | None:
 
     able = [name for name in sorted(tables.nodes) if is_well(tables, shape, name) and _allowed(tables, [item], name)]
     return min(able, key=other_work, default=None)
-
-
-def _hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[Item]:
-    """An item whose worker says what it waits for is another problem."""
-    usual_by_size: dict[Size, float | None] = {}
-    for item in items:
-        assert item.grant is not None
-        ran_ms = speeds.ran_ms(item.grant, log_ms)
-        if ran_ms <= HUNG_MS_MIN or item.waiting:
-            continue
-        size = size_of(item)
-        if size not in usual_by_size:
-            usual_by_size[size] = speeds.usual_ms(tables, item)
-        usual_ms = usual_by_size[size]
-        if usual_ms is None:
-            if ran_ms > UNMEASURED_HUNG_MS and item.spec.new.timeout_ms is None:
-                yield item
-        elif ran_ms > HUNG * usual_ms and ran_ms > _hung_ms(tables, item, item.grant.node_id.lower()):
-            yield item
-
-
-def _hung_ms(tables: Tables, item: Item, worker: str) -> float:
-    """The time after which the item seems to hang on a worker. One that is known to be slow gets longer."""
-    own_times_ms = speeds.times_ms(speeds.runs_of(tables, worker, size_of(item).kind), item)
-    usual_ms = max(speeds.usual_ms(tables, item) or 0, median(own_times_ms or [0]))
-    return max(HUNG_MS_MIN, HUNG * usual_ms)
 
 
 # -- runs that have lost -----------------------------------------------------------------------------------------
@@ -249,7 +207,9 @@ def _time_to_finish_ms(tables: Tables, beaten: CopyRecord) -> float:
     item = tables.items.get(beaten.id)
     if item is None or item.spec.seq != beaten.seq or not _is_active(tables, item) or is_drained(tables, beaten.holder):
         return 0
-    hung_ms = _hung_ms(tables, item, beaten.holder)
-    if not speeds.times_ms(speeds.runs_of(tables, beaten.holder, size_of(item).kind), item):
+    if not speeds.predecessors(tables, item):
+        return FIRST_RUN_MS
+    hung_ms = hangs.hung_ms(tables, item, beaten.holder)
+    if not speeds.times_ms(tables, speeds.runs_of(tables, beaten.holder, size_of(tables, item).kind), item):
         return max(FIRST_RUN_MS, hung_ms)
     return hung_ms if beaten.was_first and beaten.work_type == SELFPLAY else 0

@@ -15,6 +15,7 @@ from ringraft.state.matching import WHOLE_GPU
 from ringraft.state.records import Grant, Item, Run, RunEnd
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import TRAINING
 from ringraft.state.training.runs import SELFPLAY, size_of
 
 SLOWER: Final = 1.5
@@ -37,6 +38,11 @@ def runs_of(tables: Tables, node_id: str, kind: int) -> list[Run]:
     return [] if record is None else [run for run in record.runs if run.kind == kind]
 
 
+def has_trained(tables: Tables, node_id: str) -> bool:
+    record = tables.paces.get(node_id)
+    return record is not None and any(run.work_type == TRAINING for run in record.runs)
+
+
 def self_play_of(tables: Tables, node_id: str, variant: str | None = None) -> list[Run]:
     """A worker's newest runs of self-play, of one variant or of all. The last is the newest."""
     record = tables.paces.get(node_id)
@@ -50,22 +56,27 @@ def newest_runs(tables: Tables, key: str, work_type: str) -> list[Run]:
     return [] if stage is None else [run for run in stage.runs if run.kind == stage.runs[-1].kind]
 
 
+def runs_of_stage(tables: Tables, item: Item) -> Sequence[Run]:
+    """The runs that completed the newest items of this one's stage, of any kind and on any worker."""
+    stage = tables.stages.get((key_of(item.spec.new), item.spec.new.work_type))
+    return () if stage is None else stage.runs
+
+
 def predecessors(tables: Tables, item: Item) -> list[Run]:
     """The runs that completed the newest items like this one, on any worker."""
-    stage = tables.stages.get((key_of(item.spec.new), item.spec.new.work_type))
-    kind = size_of(item).kind
-    return [] if stage is None else [run for run in stage.runs if run.kind == kind]
+    kind = size_of(tables, item).kind
+    return [run for run in runs_of_stage(tables, item) if run.kind == kind]
 
 
-def times_ms(runs: Sequence[Run], item: Item) -> list[float]:
+def times_ms(tables: Tables, runs: Sequence[Run], item: Item) -> list[float]:
     """How long each finished run would have taken for this item. Fewer games may save nothing, as starts take time."""
-    games = size_of(item).games
+    games = size_of(tables, item).games
     return [run.game_ms * max(games, run.games) for run in runs if run.end is not RunEnd.STOPPED]
 
 
 def usual_ms(tables: Tables, item: Item) -> float | None:
     """The median time of the item's predecessors; None if it has none."""
-    times = times_ms(predecessors(tables, item), item)
+    times = times_ms(tables, predecessors(tables, item), item)
     return median(times) if times else None
 
 

@@ -10,7 +10,7 @@ from ringraft.membership.machines import Machine
 from ringraft.problems.nodes import late_workers
 from ringraft.problems.work import hung_items
 from ringraft.replica.long_poll import WaitingClaims
-from ringraft.scheduling import claims, copies, placement, shares, speeds
+from ringraft.scheduling import claims, copies, hangs, placement, shares, speeds
 from ringraft.state import commands as ops
 from ringraft.state.model import Applied, Event
 from tests.scheduling.leader import GAMES, HEX, ITEM_MS, Leader, gpus, measured
@@ -110,12 +110,12 @@ def test_a_hung_training_is_a_problem_and_a_full_machine_makes_room_for_its_copy
 
     leader.finish(playing[0], 1)
     [problem] = hung_items(leader.tables, leader.log_ms)
-    assert (problem.subject, problem.cause) == (HEX, Naming(hung[0], "330 s", "60.0 s")) and problem.notice
+    assert (problem.subject, problem.cause) == (HEX, Naming(hung[0], "330 s", "60.0 s"))
     assert not leader.start("b", "selfplay", "training")
     leader.finish(playing[1])
     [copy] = leader.start("b", "selfplay", "training")
     [copied] = hung_items(leader.tables, leader.log_ms)
-    assert (problem.notice.after_s, copied.notice.after_s) == (60, 180), "a copy gets time to start, and to finish"
+    assert copied.cause == Naming("a copy") and problem.notice is copied.notice is None
     assert copy[0] == hung[0] and leader.finish(copy, 1) == "done"
 
     leader.advance(0)
@@ -156,7 +156,7 @@ def test_a_new_idle_worker_gets_one_copy_and_is_measured_although_it_loses():
     assert leader.start("next")
 
 
-@pytest.mark.parametrize(("holder", "limit"), [("new", copies.FIRST_RUN_MS / ITEM_MS), ("a", copies.HUNG)])
+@pytest.mark.parametrize(("holder", "limit"), [("new", copies.FIRST_RUN_MS / ITEM_MS), ("a", hangs.HUNG)])
 def test_beaten_games_go_on_until_they_seem_to_hang(holder, limit):
     leader = measured(a=1, b=1)
     leader.start(holder)
@@ -231,7 +231,7 @@ def test_other_thresholds_change_what_the_leader_proposes_but_no_digest(monkeypa
     proposed = [command.op for entry in leader.entries for command in entry.commands]
     assert {ops.EndCopy, ops.FreeItem, ops.SetLengths} <= set(map(type, proposed))
     assert any(isinstance(op, ops.Claim) and op.item_games for op in proposed)
-    for module in (claims, copies, placement, shares, speeds):
+    for module in (claims, copies, hangs, placement, shares, speeds):
         for name in module.__annotations__:
             monkeypatch.setattr(module, name, factor * getattr(module, name))
     follower = newest()

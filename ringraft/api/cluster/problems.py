@@ -108,10 +108,11 @@ def include_sources(service: Service) -> None:
 async def of_gpus(service: Service) -> list[Problem]:
     """Reading the reports of 8,000 GPUs takes 40 ms, so a thread does it."""
     members, settings = list(service.node.membership.members().values()), service.node.settings.notify
+    loop_items = set[str]().union(*service.node.replica.machine.tables.indexes.loop_leases.values())
 
     def read() -> list[Problem]:
         found = machines(members, {})
-        return [*nodes.unused_gpus(found, settings), *nodes.idle_gpus(found, settings)]
+        return [*nodes.unused_gpus(found, settings, loop_items), *nodes.idle_gpus(found, settings)]
 
     return await asyncio.to_thread(read)
 

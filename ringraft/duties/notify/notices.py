@@ -34,6 +34,10 @@ def _notice_of(due: Sequence[tuple[Problem, Notice]]) -> AddNotice:
     return AddNotice(told.topic, f"{told.title}, and {len(due) - 1} more", "\n".join(lines), to_page, keys)
 
 
+def _timers(keys: Sequence[str], told: Notice) -> list[tuple[str, str]]:
+    return [(key, thing) for key in keys for thing in told.timed or ("",)]
+
+
 class Watch:
     """Measures how long problems have lasted, and how long told ones have been gone.
 
@@ -42,17 +46,21 @@ class Watch:
 
     def __init__(self, clear_s: float) -> None:
         self._clear_s = clear_s
-        self._since_s: dict[str, float] = {}
+        self._since_s: dict[tuple[str, str], float] = {}
+        """By the key of a problem, and the thing that is timed."""
         self._gone_s: dict[str, float] = {}
 
     def commands(self, tables: Tables, problems: Iterable[Problem], now_s: float) -> Iterator[Op]:
         wanted = {topic for one in tables.receivers.values() for topic in one.topics}
         present = [(one, one.notice) for one in problems if one.notice is not None and one.notice.topic in wanted]
-        self._since_s = {key: self._since_s.get(key, now_s) for one, _ in present for key in one.keys}
-        self._gone_s = {key: self._gone_s.get(key, now_s) for key in tables.conditions if key not in self._since_s}
+        timers = (timer for one, told in present for timer in _timers(one.keys, told))
+        self._since_s = {timer: self._since_s.get(timer, now_s) for timer in timers}
+        keys = {key for key, _ in self._since_s}
+        self._gone_s = {key: self._gone_s.get(key, now_s) for key in tables.conditions if key not in keys}
         due: dict[str, list[tuple[Problem, Notice]]] = {}
         for one, told in present:
-            if one.keys[-1] not in tables.conditions and now_s - self._since_s[one.keys[-1]] >= told.after_s:
+            since_s = min(self._since_s[timer] for timer in _timers(one.keys[-1:], told))
+            if one.keys[-1] not in tables.conditions and now_s - since_s >= told.after_s:
                 due.setdefault(told.topic, []).append((one, told))
         yield from map(_notice_of, due.values())
         if over := tuple(key for key, since_s in self._gone_s.items() if now_s - since_s >= self._wait_s(key)):

@@ -346,6 +346,17 @@ class EndCopy(Op):
     """Whether the time that it has run is recorded for its worker."""
 
 
+@command("time_out", since=10)
+class TimeOut(Op):
+    """End a started attempt as if its time limit had passed. Result: ``{}``."""
+
+    work_id: str
+    token: int
+    why: str
+    is_last: bool = False
+    """Whether the item is at fault, and not its worker. It then gets no further attempt."""
+
+
 @command("free_item", since=9)
 class FreeItem(Op):
     """Let any worker have an item that is kept for this one. Result: ``{}``."""

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.state.legacy import kinds as legacy_kinds
 from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
@@ -42,26 +43,34 @@ class Size(NamedTuple):
     """The games that it plays or trains on; at least 1."""
 
 
-def size_of(item: Item) -> Size:
+def size_of(tables: TrainingTables, item: Item) -> Size:
+    """Changed parameters or code make a new kind, because they may change the time by any factor."""
     new = item.spec.new
-    if new.work_type == TRAINING:
-        games = 1 if new.span is None else Window(new.span, new.left_out).totals.games
-        return Size(_hashed(key_of(new), TRAINING), max(1, games))
-    return _size_of_games(key_of(new), new.work_type, new.config, b"" if new.game is None else new.game[2])
+    bundle = b"" if new.game is None else new.game[2]
+    size = _size_in_config(key_of(new), new.work_type, new.config, bundle, legacy_kinds.ignores_changes(tables))
+    if new.work_type != TRAINING:
+        return size
+    games = 1 if new.span is None else Window(new.span, new.left_out).totals.games
+    return Size(size.kind, max(1, games))
 
 
 @lru_cache(maxsize=4096)
-def _size_of_games(key: str, work_type: str, packed: bytes, bundle: bytes) -> Size:
+def _size_in_config(key: str, work_type: str, packed: bytes, bundle: bytes, ignores_changes: bool) -> Size:
     config = unpacked_map(packed)
     games = config.pop("num_games", None)
     if type(games) is not int or not 1 <= games <= TOTAL_MAX:
         games = 1
-    if work_type != SELFPLAY:
+    if work_type == SELFPLAY:
+        config |= {"seed": 0, "model": bool(config.get("model"))}
+        settings = sorted(config.items(), key=lambda setting: str(setting[0]))
+        return Size(_hashed(key, work_type, settings, bundle), games)
+    parts: list[object] = [key, work_type]
+    if work_type != TRAINING:
         players = [_without_model(config.get(seat)) for seat in ("candidate", "opponent")]
-        return Size(_hashed(key, work_type, players, config.get("simulations")), games)
-    config |= {"seed": 0, "model": bool(config.get("model"))}
-    settings = sorted(config.items(), key=lambda setting: str(setting[0]))
-    return Size(_hashed(key, work_type, settings, bundle), games)
+        parts += [players, config.get("simulations")]
+    if not ignores_changes:
+        parts += [config.get("params"), config.get("epochs"), bundle]
+    return Size(_hashed(*parts), games)
 
 
 def _without_model(player: object) -> str:
@@ -110,7 +119,7 @@ def _run_of(tables: TrainingTables, item: Item, grant: Grant, end: RunEnd, at: E
         return None
     node = tables.nodes.get(grant.node_id.lower())
     share = WHOLE_GPU if node is None else share_of(new.requirements, node.capabilities, node.slots)
-    kind, games = size_of(item)
+    kind, games = size_of(tables, item)
     took_ms = max(1, at.log_ms - grant.started_log_ms)
     return Run(new.class_key, new.work_type, kind, games, took_ms, max(1, share), at.log_ms, end)
 

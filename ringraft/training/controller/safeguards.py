@@ -13,6 +13,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops, protection
 from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.games import loops_of
 from ringraft.training.controller import recovery
 from ringraft.training.history.loops import settings_of
@@ -52,7 +53,7 @@ def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
 
 
 def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
-    return tables.loop_usage[loop.loop_id].cost[0] / BILLION
+    return cost_of_loop(tables, loop)[0] / BILLION
 
 
 def why_over_budget(tables: Tables, loop: LoopRecord, budget: Any) -> str | None:

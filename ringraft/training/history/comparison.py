@@ -10,7 +10,7 @@ from ringraft.responses.ratings import CurvePoint, Differences, Experiment, Expe
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, Milestone
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import Totals, games_of
-from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, running_ms
+from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run, running_ms
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
@@ -41,7 +41,7 @@ def entry(
         "config": key,
         "games": Totals(*dataset.totals).games,
         "hours": _hours(running_ms(cost, tables.log_ms)),
-        **cost_view(cost.cost),
+        **cost_view(cost_of_run(tables, key)),
         "loop": loop.loop_id if loop else None,
         "state": None if loop is None else "running" if loop.state == ACTIVE else loop.state.lower(),
         "params": {**game.params, **params_of(config)},

@@ -14,6 +14,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import games_of, size_of, window_of
+from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
@@ -92,7 +93,7 @@ def loop_view(
         "abandoned": abandoned_view(tables, record.key),
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
-        **cost_view(usage.cost),
+        **cost_view(cost_of_loop(tables, record)),
         "traffic": traffic_view(usage.traffic),
         "settings": {key: value for key, value in config.items() if key in changeable and key != "params"},
         "changes": unpacked_map(record.changes),

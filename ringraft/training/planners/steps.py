@@ -44,6 +44,8 @@ class FinishedItem:
     finished_wall_ms: int = 0
     purpose: Purpose | None = None
     """That of its origin, if it has one."""
+    has_timed_out: bool = False
+    """Whether one of its attempts ran out of time."""
 
     @property
     def tally(self) -> Tally | None:
@@ -72,7 +74,10 @@ class FinishedItem:
         window, history = (item.get("game_dataset") or {}).get("window"), item.get("history")
         node, at = history[-1]["node_id"].lower() if history else "", item.get("finished_at")
         purpose = Purpose(item["origin"]["purpose"]) if item.get("origin") else None
-        return cls(item["state"], result, error, artifacts, config, window, node, wall_ms_of(at), purpose)
+        has_timed_out = any(entry["outcome"] == "timeout" for entry in history or ())
+        return cls(
+            item["state"], result, error, artifacts, config, window, node, wall_ms_of(at), purpose, has_timed_out
+        )
 
 
 @dataclass(frozen=True, slots=True)

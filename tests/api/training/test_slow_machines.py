@@ -8,11 +8,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from ringraft.scheduling import claims, copies, upkeep
+from ringraft.scheduling import claims, copies, hangs, upkeep
 from ringraft.state import invariants
-from ringraft.state.commands import Claim
-from ringraft.state.model import Command
+from ringraft.state.commands import Claim, Tick
+from ringraft.state.model import Command, WorkState
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decide.time import is_leased_as
 from ringraft.state.training.runs import STAGES
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, ok
@@ -47,7 +48,7 @@ class Machines(Run):
         super().__init__(api)
         self.machines, self.score, self.noise = {}, score, noise
         self.now_ms, self.attempts, self.completed, self.lost = 0, [], [], []
-        self.stopped = []
+        self.stopped, self.failing = [], set()
 
     async def join(self, machines):
         for name in [name for name in machines if name not in self.machines]:
@@ -107,7 +108,7 @@ class Machines(Run):
         self.now_ms = next_ms
         for attempt in list(self.attempts):
             work_id, token = attempt.item["work_id"], attempt.item["lease"]["token"]
-            is_open = self.tables.item(work_id).is_leased
+            is_open = is_leased_as(self.tables, work_id, token)
             if attempt.end_ms <= next_ms:
                 status, _, _ = await self.api.post("/work/complete", await self.report(attempt.item))
                 assert (status == 200) == is_open
@@ -118,6 +119,9 @@ class Machines(Run):
                 self.stopped.append(attempt)
             self.attempts.remove(attempt)
             (self.completed if is_open else self.lost).append(attempt)
+
+    def is_over(self, endless_loop):
+        return judged(endless_loop) >= 4 and all(self.tables.item(work_id).is_final for work_id in self.failing)
 
     def done_by(self, work_type):
         return Counter(one.node for one in self.completed if one.item["work_type"] == work_type)
@@ -132,12 +136,13 @@ async def run_loop(tmp_path, kind, machines, later=(), score=CLOSE, noise=0.1, f
         run = fleet(api, score, noise)
         await run.join(machines)
         loop = (await run.post("/loop/start", **TOY, **SIZES | LOOPS[kind] | more))["id"]
-        while not (record := run.tables.loops[loop]).has_ended and (record.order is None or judged(record) < 4):
+        while not (record := run.tables.loops[loop]).has_ended and (record.order is None or not run.is_over(record)):
             await run.join(later if (KEY, 1) in run.tables.generations else ())
             await run.step()
             assert run.now_ms < 20_000_000
         invariants.check(node.replica.machine)
-        assert record.state in ("DONE", "ACTIVE") and all(not item.attempt for item in run.tables.items.values())
+        assert record.state in ("DONE", "ACTIVE")
+        assert {item.spec.work_id for item in run.tables.items.values() if item.attempt} <= run.failing
         assert max(Counter(one.item["work_id"] for one in run.completed).values()) == 1
         games = sum(one.item["config"]["num_games"] for one in run.completed if one.item["work_type"] == "selfplay")
         assert run.tables.loop_usage[loop].games == games
@@ -230,6 +235,66 @@ async def test_a_loop_gets_past_a_program_that_hangs(tmp_path, monkeypatch, kind
     run = await run_loop(tmp_path, kind, {"a": (4, 1), "b": (4, 1)}, fleet=Hanging, **more)
     first, second = run.tables.item(run.hung).history
     assert (first.outcome, second.outcome) == ("superseded", "completed") and first.node_id != second.node_id
+
+
+class HangingBySeed(Hanging):
+    """Every run with that seed never ends. An item without a seed derives one from its id."""
+
+    def took_ms(self, item, node):
+        config = item["config"]
+        seed = (item["work_type"], config.get("seed", item["work_id"]), config.get("first_game"))
+        if super().took_ms(item, node) == 1 << 40:
+            self.hung = seed
+        if seed != self.hung:
+            return Machines.took_ms(self, item, node)
+        self.failing.add(item["work_id"])
+        return 1 << 40
+
+    async def step(self):
+        """The leader ticks when a retry's delay is over."""
+        if any(self.tables.item(work_id).wake_log_ms for work_id in self.failing):
+            await self.api.node.replica.submit(Command(Tick()), deadline_s=HANG_S)
+        await super().step()
+
+
+@pytest.mark.parametrize("work_type", sampled(STAGES, usual=["training"]))
+@pytest.mark.parametrize("kind", ["with an end", "endless with a lead"])
+@pytest.mark.parametrize("names", sampled(["ab", "a"], usual=["ab"]))
+async def test_a_loop_gets_past_a_hang_that_depends_on_the_seed(tmp_path, monkeypatch, kind, work_type, names):
+    monkeypatch.setattr(Hanging, "work_type", work_type)
+    monkeypatch.setattr(hangs, "TIMEOUT_MS_MIN", 0)
+    more = {"generations": 4} if kind == "with an end" else {}
+    run = await run_loop(tmp_path, kind, dict.fromkeys(names, (4, 1)), fleet=HangingBySeed, **more)
+    [failed] = map(run.tables.item, run.failing)
+    assert failed.state is WorkState.FAILED and failed.history[-1].outcome == "timeout" and len(failed.history) == 2
+
+
+def _is_wide(item):
+    return item["config"].get("params") == {"width": 70}
+
+
+class WiderNetwork(Machines):
+    """After two trainings the user changes a parameter, which makes trainings ten times as long."""
+
+    is_changed = False
+
+    def took_ms(self, item, node):
+        return super().took_ms(item, node) * (10 if item["work_type"] == "training" and _is_wide(item) else 1)
+
+    async def step(self):
+        if (KEY, 2) in self.tables.generations and not self.is_changed:
+            self.is_changed = True
+            await self.post("/loop/set", id=min(self.tables.loops), params={"width": 70})
+        await super().step()
+        assert not hangs.hung_items(self.tables, self.log_ms)
+
+
+@pytest.mark.parametrize("kind", sampled(["with an end", "endless with a lead"], usual=["endless with a lead"]))
+async def test_a_training_that_a_change_makes_ten_times_as_long_is_not_hung_and_runs_once(tmp_path, kind):
+    more = {"generations": 4} if kind == "with an end" else {}
+    run = await run_loop(tmp_path, kind, {"a": (4, 1), "b": (4, 1)}, fleet=WiderNetwork, **more)
+    assert any(_is_wide(one.item) for one in run.completed if one.item["work_type"] == "training")
+    assert not [one for one in run.lost if one.item["work_type"] == "training"]
 
 
 class Tuning(Machines):

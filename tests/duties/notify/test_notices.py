@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import msgpack
+import pytest
 
 from ringraft.base.topics import DEFAULT_TOPICS, TOPICS
 from ringraft.duties.duty import DutyContext
@@ -190,6 +191,24 @@ def test_a_loop_without_a_worker_and_a_campaign_that_pauses_itself_are_told():
     queue.done(ops.RegisterNode("w1", 1, ("worker",), ("other",), b"", (), "1"))
     assert queue.after(0) + queue.after(14 * MINUTE_MS) == []
     assert [one.title for one in queue.after(MINUTE_MS)] == ["Loop loop-1 (hex8_2p) is stuck"]
+
+
+def test_short_faults_of_different_things_do_not_add_up():
+    def present(*names):
+        return [Problem("items_hung", "", ERROR, "", "", "", notice=Notice("loop_failed", "", (), 100, names))]
+
+    queue = Told()
+    for number in range(9):
+        assert queue.after(60_000, present(f"item-{number}", f"item-{number + 1}")) == []
+    assert [len(queue.after(30_000, present("item-9"))) for _ in range(5)] == [0, 0, 0, 1, 0]
+
+
+@pytest.mark.parametrize(("unused", "loop_items", "is_told"), [(1, "abcd", False), (1, "", True), (4, "abcd", True)])
+def test_an_unused_gpu_is_not_told_if_it_is_one_hang_of_a_loop(unused, loop_items, is_told):
+    gpus = [GpuUse(index, "T4", {"unused_s": 999 * (index < unused)}, [name]) for index, name in enumerate("abcd")]
+    machine = Machine(Member("w1", MemberState.ALIVE, 1, (), ("worker",), 0.1, {}), 1.0, 4, gpus)
+    [problem] = nodes.unused_gpus([machine], SETTINGS, set(loop_items))
+    assert (problem.notice is not None) == is_told
 
 
 def test_a_condition_that_flaps_is_told_again_only_after_it_was_gone_for_a_while():

@@ -247,7 +247,7 @@ EVERY_OP_SINCE_9 = (
     ops.MoveMachine("m1", "draining", "why", is_replaced=True),
 )
 """The commands that version 9 introduced or gave a new field."""
-EVERY_OP_SINCE_10 = ()
+EVERY_OP_SINCE_10 = (ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:

@@ -10,6 +10,7 @@ from ringraft.state.matching import share_of
 from ringraft.state.model import Limits, Origin, Purpose
 from ringraft.state.training.decide import cost as rules
 from ringraft.state.view import cost_view
+from ringraft.training.controller.safeguards import dollars_spent
 from tests.state.support import Queue, new_item, restored
 
 HEX, MINUTE = "hex8_2p", 60_000
@@ -115,6 +116,19 @@ def test_a_loop_has_its_own_sum_and_a_match_between_experiments_has_none():
     complete(queue, run(queue, "match-1.test.o0.0", work_type="evaluation"), 5 * MINUTE)
     complete(queue, step, 0, state="done")
     assert (dollars(queue), cost_view(queue.machine.tables.loop_usage["loop-1"].cost)["dollars"]) == (3, 2)
+
+
+def test_running_items_count_before_they_are_charged():
+    queue = priced(slots=2)
+    run(queue, "loop-1", work_type="plan", config=msgpack.packb({"planner": "loop"}))
+    run(queue, "other")
+    lease = run(queue, "loop-1.g1.play.0", origin=Origin("loop-1", 1, Purpose.PLAY))
+    queue.done(ops.Tick(), 42 * MINUTE)
+    tables = queue.machine.tables
+    for _ in ("while it runs", "after its end"):
+        assert dollars_spent(tables, tables.loops["loop-1"]) == 21
+        assert cost_view(rules.cost_of_run(tables, HEX))["dollars"] == 42
+        complete(queue, lease, 0)
 
 
 def test_the_longest_idle_cost_makes_room(monkeypatch):

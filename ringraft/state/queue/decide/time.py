@@ -29,6 +29,9 @@ from ringraft.state.queue.tables import QueueTables
 KEY_RECHECK_MS = 1_000
 """Delay before rechecking an idempotency key whose leases are overdue but not yet expired."""
 
+TIME_OUT_SINCE = 10
+"""The command version that introduced ``TimeOut``."""
+
 BATCH_DEPENDENTS_SINCE = 5
 """Since this version, an item that is cancelled as it is added or retried notifies all of its dependents.
 
@@ -93,17 +96,32 @@ def _end_overdue_lease(tables: QueueTables, item: Item, at: EntryContext) -> Dec
     if timeout_ms is not None and grant.started_log_ms is not None:
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
-            effects = Effects(tables, at)
-            after = with_save_delay(effects.fail(item, None if item.members else grant.node_id, "timeout", reason), at)
-            ended = _ended(tables, item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
-            items, events = {**effects.items, **ended.items}, [*ended.events, *effects.events]
-            return Decision(Done({}), items, events, records=effects.records)
+            return _timed_out(tables, item, reason, at)
     reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
     if item.state is WorkState.RUNNING:
         after = retries.after_lost_machine(tables, item, at, "expired", reason)
     else:
         after = requeued(item, at, limits, "expired", reason)
     return _ended(tables, item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
+
+
+@decides(ops.TimeOut)
+def time_out(tables: QueueTables, op: ops.TimeOut, at: EntryContext) -> Decision | Rejected:
+    item = tables.item(op.work_id)
+    if item is None or item.state is not WorkState.RUNNING or item.grant is None or item.grant.token != op.token:
+        return Rejected("conflict", f"{op.work_id} does not run with the token {op.token}")
+    return _timed_out(tables, item, op.why[: tables.limits.error_chars_max], at, is_last=op.is_last)
+
+
+def _timed_out(tables: QueueTables, item: Item, reason: str, at: EntryContext, *, is_last: bool = False) -> Decision:
+    assert item.grant is not None
+    effects = Effects(tables, at)
+    blamed = None if item.members or is_last else item.grant.node_id
+    after = with_save_delay(effects.fail(item, blamed, "timeout", reason, is_last=is_last), at)
+    data = lease_event_data(item.spec, item.grant) | {"attempt": after.attempt}
+    ended = _ended(tables, item, after, "WORK_TIMEOUT", data)
+    items, events = {**effects.items, **ended.items}, [*ended.events, *effects.events]
+    return Decision(Done({}), items, events, records=effects.records)
 
 
 def _expired_holder(item: Item, grant: Grant) -> str:

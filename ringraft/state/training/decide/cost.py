@@ -7,7 +7,7 @@ outlive the items and the machines.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +19,15 @@ from ringraft.state.training.datasets import TOTAL_MAX, Totals, key_of
 from ringraft.state.training.decide.file import LINEAGES_MAX, TRAINING, model_of
 from ringraft.state.training.games import requirements_of
 from ringraft.state.training.loops import loop_of
-from ringraft.state.training.records import Cost, CostRecord, Holding, MeterRecord, Milestone, TrainingTables
+from ringraft.state.training.records import (
+    Cost,
+    CostRecord,
+    Holding,
+    LoopRecord,
+    MeterRecord,
+    Milestone,
+    TrainingTables,
+)
 from ringraft.state.training.results import MATCH_PREFIX
 
 COSTS_SINCE = 7
@@ -76,6 +84,33 @@ def charge_copies(
 def running_ms(cost: CostRecord, log_ms: int) -> int:
     """The time until now during which at least one item held a machine."""
     return cost.running_ms + (log_ms - cost.changed_log_ms if cost.holdings else 0)
+
+
+def cost_of_run(tables: TrainingTables, key: str) -> Cost:
+    """What a variant or an experiment has cost so far, with its running items."""
+    total = tables.costs[key].cost if key in tables.costs else (0, 0, 0)
+    for _, due in _uncharged(tables, key):
+        total = _plus(total, due)
+    return total
+
+
+def cost_of_loop(tables: TrainingTables, loop: LoopRecord) -> Cost:
+    """What a loop has cost so far, with its running items."""
+    total = tables.loop_usage[loop.loop_id].cost
+    for loop_id, due in _uncharged(tables, loop.key):
+        if loop_id == loop.loop_id:
+            total = _plus(total, due)
+    return total
+
+
+def _uncharged(tables: TrainingTables, key: str) -> Iterator[tuple[str, Cost]]:
+    """What a run's items owe since their nodes were last charged, with the id of the loop that pays."""
+    if key not in tables.costs or not tables.costs[key].holdings:
+        return
+    for meter in tables.meters.values():
+        for (payer, loop_id), due in _charges(meter.holdings, meter.price, tables.log_ms - meter.charged_log_ms):
+            if payer == key:
+                yield loop_id, due
 
 
 def _plus(cost: Cost, more: Cost) -> Cost:

@@ -264,6 +264,8 @@ class Turn:
         if model is not None:
             return self._record_model(model.hex(), training.reported)
         progress.tries += 1
+        if training.has_timed_out:
+            progress.retrained = [progress.repeats, progress.tries]  # The same seed might hang again.
         if training.state == "COMPLETED" or progress.tries >= TRIES_MAX:
             return self._fail("the training failed", work_id, training.fault(MODEL))
         return None

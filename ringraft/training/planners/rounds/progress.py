@@ -51,7 +51,7 @@ class Progress:
     tries: int = 0
     """The failed trainings since the last repeat."""
     retrained: Sequence[int] = ()
-    """A part of the training's seed, which changes after a model that could not play."""
+    """A part of the training's seed, which changes after a model that could not play, and after a timeout."""
     waited: Sequence[int] | None = None
     """With ``games_from``: the waits for games, those since the last new game, and the games so far."""
 

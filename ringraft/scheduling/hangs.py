@@ -1,0 +1,133 @@
+"""Which items seem to hang, and when a loop's item is ended as a timeout.
+
+An item that seems to hang gets a copy (``copies.py``), which cures a fault of its machine. But a copy has the same
+seed, so a hang that depends on the data repeats. Only the timeout ends that.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from statistics import median
+from typing import Final
+
+from ringraft.scheduling import speeds
+from ringraft.state.commands import TimeOut
+from ringraft.state.queue.decide.time import TIME_OUT_SINCE
+from ringraft.state.records import Grant, Item, is_of_loop
+from ringraft.state.tables import Tables
+from ringraft.state.training.runs import STAGES, Size, size_of
+
+HUNG: Final = 5
+HUNG_MS_MIN: Final = 60_000
+"""An item seems to hang when it has run ``HUNG`` times the usual time, and at least this long."""
+TIMEOUT: Final = 20
+TIMEOUT_MS_MIN: Final = 1_800_000
+"""A loop's item is ended after ``TIMEOUT`` times the usual time. The minimum lets an engine compile or tune itself."""
+CHANGE_FACTOR: Final = 5
+"""With changed parameters or code, this many times the stage's longest recent run stands for the usual time."""
+NEW_KIND_HUNG_MS_MIN: Final = 3_600_000
+NEW_KIND_TIMEOUT_MS_MIN: Final = 86_400_000
+"""The minimums for an item without predecessors. The runs before it may have been a quick test."""
+
+
+def hung_ms(tables: Tables, item: Item, worker: str) -> float:
+    """Return the run time after which the item seems to hang on a worker (lower-case id)."""
+    usual_ms = _usual_on(tables, item, worker)
+    if usual_ms is not None:
+        return max(HUNG_MS_MIN, HUNG * usual_ms)
+    if item.spec.new.timeout_ms is not None:
+        return math.inf
+    return max(NEW_KIND_HUNG_MS_MIN, HUNG * (_usual_after_change(tables, item) or 0))
+
+
+def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
+    """Return the run time after which the item is ended on a worker.
+
+    Nothing tells how long the very first item of a stage should take, so only its own time limit ends it.
+    """
+    if item.spec.new.timeout_ms is not None:
+        return item.spec.new.timeout_ms
+    if tables.version < TIME_OUT_SINCE or not is_of_loop(item.spec):
+        return math.inf
+    usual_ms = _usual_on(tables, item, worker)
+    if usual_ms is not None:
+        return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms)
+    return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_after_change(tables, item) or math.inf))
+
+
+def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
+    """Return the usual time of such an item, or the worker's own if that is longer. None without predecessors."""
+    usual_ms = speeds.usual_ms(tables, item)
+    if usual_ms is None:
+        return None
+    own_times_ms = speeds.times_ms(tables, speeds.runs_of(tables, worker, size_of(tables, item).kind), item)
+    return max(usual_ms, median(own_times_ms or [0]))
+
+
+def _usual_after_change(tables: Tables, item: Item) -> float | None:
+    times_ms = speeds.times_ms(tables, speeds.runs_of_stage(tables, item), item)
+    return CHANGE_FACTOR * max(times_ms) if times_ms else None
+
+
+def seems_hung(tables: Tables, item: Item, grant: Grant, log_ms: int) -> bool:
+    """Return whether one run of an item, its own lease or a copy, seems to hang."""
+    return speeds.ran_ms(grant, log_ms) > hung_ms(tables, item, grant.node_id.lower())
+
+
+def hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[Item]:
+    """Yield the leased items that seem to hang. One whose worker says what it waits for is another problem."""
+    usual_by_size: dict[Size, float] = {}
+    for item in items:
+        assert item.grant is not None
+        ran_ms = speeds.ran_ms(item.grant, log_ms)
+        if ran_ms <= HUNG_MS_MIN or item.waiting:
+            continue
+        size = size_of(tables, item)
+        if size not in usual_by_size:
+            usual_by_size[size] = speeds.usual_ms(tables, item) or 0
+        # The first test is the same for all workers, and spares most items the second.
+        if ran_ms > HUNG * usual_by_size[size] and seems_hung(tables, item, item.grant, log_ms):
+            yield item
+
+
+def hung_items(tables: Tables, log_ms: int) -> list[Item]:
+    """Return the running items of loops and campaigns that seem to hang, the most urgent first."""
+    lists = (*tables.indexes.loop_leases.values(), *tables.indexes.campaign_items.values())
+    items = [tables.items[work_id] for work_id in set().union(*lists)]
+    running = [item for item in items if item.is_leased and item.spec.new.work_type in STAGES]
+    return sorted(hung_among(tables, running, log_ms), key=urgency)
+
+
+def urgency(item: Item) -> tuple[int, int]:
+    """A sort key: trainings first, then matches, then games."""
+    return STAGES.index(item.spec.new.work_type), item.spec.seq
+
+
+def has_healthy_copy(tables: Tables, item: Item, log_ms: int) -> bool:
+    copy = tables.copies.get(item.spec.id)
+    return copy is not None and not seems_hung(tables, item, copy.grant, log_ms)
+
+
+def time_out(tables: Tables, log_ms: int) -> Iterator[TimeOut]:
+    """End the loops' items that have run too long, also in a paused loop. The state ends those with a time limit."""
+    for work_ids in tables.indexes.loop_leases.values():
+        items = (tables.items[work_id] for work_id in work_ids)
+        unlimited = (item for item in items if item.spec.new.timeout_ms is None and not item.has_exited)
+        for item in hung_among(tables, unlimited, log_ms):
+            assert item.grant is not None
+            limit_ms = timeout_ms(tables, item, item.grant.node_id.lower())
+            if speeds.ran_ms(item.grant, log_ms) <= limit_ms:
+                continue
+            why = (
+                f"ran longer than {limit_ms / 1000:,.0f} s on {item.grant.node_id}, which is at least {TIMEOUT} times "
+                "the usual time; if it needs that long, give its stage a timeout_s"
+            )
+            yield TimeOut(item.spec.id, item.grant.token, why, is_last=_hangs_again(tables, item, log_ms))
+
+
+def _hangs_again(tables: Tables, item: Item, log_ms: int) -> bool:
+    """Return whether a second run has hung too. Then the item is at fault, and a third would be wasted."""
+    if any(entry.outcome == "timeout" for entry in item.history):
+        return True
+    return item.spec.id in tables.copies and not has_healthy_copy(tables, item, log_ms)

@@ -1,0 +1,118 @@
+"""When an item is ended as a timeout, what a change of settings means for that, and which hangs are told."""
+
+from dataclasses import replace
+
+import msgpack
+import pytest
+
+from ringraft.problems.work import hung_items
+from ringraft.scheduling import hangs
+from ringraft.state import commands as ops
+from ringraft.state.model import WorkState
+from ringraft.state.training.runs import STAGES, size_of
+from tests.scheduling.leader import HEX, ITEM_MS, measured
+from tests.state.support import code, restored
+from tests.wording import Naming
+
+HOUR = 60
+"""In usual items."""
+
+
+def outcomes(leader, lease):
+    return [entry.outcome for entry in leader.tables.item(lease[0]).history]
+
+
+def problems(leader):
+    return list(hung_items(leader.tables, leader.log_ms))
+
+
+def trained(items):
+    """A loop whose first training took the time of so many items, and whose second is due."""
+    leader = measured(0, {"has_lead": False}, a=1, b=1)
+    leader.done(ops.PromoteModel(HEX, bytes(32)))
+    leader.finish(leader.start("a", "training")[0], items)
+    for node in "ab":
+        leader.finish(leader.start(node)[0], 1)
+    return leader
+
+
+def with_config(item, **fields):
+    config = msgpack.packb(msgpack.unpackb(item.spec.new.config) | fields)
+    return item._replace(spec=replace(item.spec, new=replace(item.spec.new, config=config)))
+
+
+@pytest.mark.parametrize(("usual", "limit"), [(0.1, 30), (10, 200)])
+def test_a_hang_in_a_paused_loop_ends_and_frees_its_machine(usual, limit):
+    leader = measured(a=usual, b=usual)
+    [lease] = leader.start("a")
+    leader.done(ops.ControlLoop("loop-1", "pause"))
+    leader.advance(limit - 0.1)
+    assert leader.tables.is_busy("a") and problems(leader)[0].notice is None
+    leader.advance(0.2)
+    assert outcomes(leader, lease) == ["timeout"] and leader.tables.item(lease[0]).error == Naming("timeout_s")
+    leader.advance(HOUR)
+    assert not leader.tables.is_busy("a") and not leader.start("b")
+    assert code(leader.do(ops.TimeOut(*lease, "again"))) == "conflict"
+    restored(leader)
+
+
+def test_a_double_hang_ends_both_runs_and_blames_no_worker():
+    leader = measured(a=1, b=1)
+    [lease] = leader.start("a")
+    leader.advance(6)
+    assert leader.start("b")[0][0] == lease[0]
+    leader.advance(25)
+    assert leader.tables.item(lease[0]).state is WorkState.FAILED
+    assert not (leader.tables.is_busy("a") or leader.tables.is_busy("b") or leader.tables.worker_faults)
+    assert leader.start("a")[0][0] != lease[0]
+    restored(leader)
+
+
+def test_a_copy_that_has_just_begun_goes_on_after_the_timeout():
+    leader = measured(a=1, b=1)
+    leader.start("a")
+    leader.advance(29.5)
+    [copy] = leader.start("b")
+    leader.advance(0.6)
+    assert not leader.tables.is_busy("a") and leader.finish(copy, 0.4) == "done"
+
+
+def test_a_stages_time_limit_replaces_the_automatic_one_and_a_distant_one_is_told():
+    leader = measured(fields={"timeout_ms": 48 * HOUR * ITEM_MS}, a=1, b=1)
+    [lease] = leader.start("a")
+    leader.advance(10 * HOUR)
+    assert problems(leader)[0].notice.timed == (lease[0],)
+    assert leader.start("b") and problems(leader)[0].notice is None
+    leader.advance(6)
+    assert problems(leader)[0].notice.timed == (lease[0],) and not outcomes(leader, lease)
+
+
+def test_the_very_first_training_is_told_but_never_ended():
+    leader = measured(0, a=1)
+    [lease] = leader.start("a", "training")
+    leader.advance(23 * HOUR)
+    leader.done(ops.Renew("a", (ops.LeaseRef(*lease),)))
+    leader.advance(23 * HOUR)
+    assert problems(leader)[0].notice and not outcomes(leader, lease)
+
+
+@pytest.mark.parametrize("work_type", STAGES)
+def test_changed_parameters_or_code_make_a_new_kind_in_every_stage(work_type):
+    leader = measured(a=1)
+    item = leader.tables.item(leader.start("a")[0][0])
+
+    def kind(bundle=b"a", **fields):
+        new = replace(item.spec.new, work_type=work_type, game=("hex8", 1, bundle))
+        return size_of(leader.tables, with_config(item._replace(spec=replace(item.spec, new=new)), **fields)).kind
+
+    assert len({kind(), kind(b"b"), kind(params={"visits": 9}), kind(epochs=10)}) == 4
+    assert kind(seed=1) == kind(seed=2)
+
+
+@pytest.mark.parametrize(("usual", "hung", "limit"), [(1, HOUR, 24 * HOUR), (30, 25 * 30, 100 * 30)])
+def test_the_first_training_after_a_change_gets_far_longer_than_those_before(usual, hung, limit):
+    leader = trained(usual)
+    [(work_id, _)] = leader.start("a", "training")
+    changed = with_config(leader.tables.item(work_id), epochs=10)
+    assert hangs.hung_ms(leader.tables, changed, "a") == hung * ITEM_MS
+    assert hangs.timeout_ms(leader.tables, changed, "a") == limit * ITEM_MS
