@@ -2,7 +2,7 @@
 
     python -m bench.distance                          30, 80, 150 and 250 ms apart, 0.5% packet loss, 8 writers
     python -m bench.distance --rtt 150 --loss 0 --writers 200 --failovers 0
-    python -m bench.distance --timers default         the default timeouts instead of those in docs/operations/sizing.md
+    python -m bench.distance --rtt 400 --fault kill   kill the leader instead of cutting it off
     python -m bench.distance --build ../ringraft-old  the voters of another checkout
 
 Three voters run in their own network namespaces, joined by a switch that delays and drops packets between them. The
@@ -36,7 +36,6 @@ from bench.hosts import Hosts
 from chaos.live.environment import Unsupported
 from chaos.live.switch import LinkConditions
 from chaos.machine import machine_line
-from ringraft.consensus.config import RaftConfig
 
 READERS = 64
 """Concurrent reads when the writes are read back. Each takes a round trip."""
@@ -67,10 +66,9 @@ async def count_lost(session: aiohttp.ClientSession, url: str, names: Iterable[s
 
 async def measure(rtt_ms: int, options: argparse.Namespace) -> dict[str, object]:
     """Start a cluster at one distance and return its row of the table."""
-    heartbeat_ms = max(RaftConfig().heartbeat_ms, rtt_ms if options.timers == "advised" else 0)
     link = LinkConditions(delay_ms=rtt_ms / 2, loss=options.loss / 100)
     async with (
-        Hosts(3, {"raft.heartbeat_ms": str(heartbeat_ms)}, link=link, build=options.build) as hosts,
+        Hosts(3, {}, link=link, build=options.build) as hosts,
         aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S + 1),
             headers=hosts.headers,
@@ -84,13 +82,12 @@ async def measure(rtt_ms: int, options: argparse.Namespace) -> dict[str, object]
         elections = await hosts.term() - term
         failovers = Contender("ringraft", hosts, Writer(session, add), count_lost)
         for _ in range(options.failovers):
-            await failovers.one_fault("isolate")
+            await failovers.one_fault(options.fault)
         url = hosts.url(await hosts.wait_leader())
         lost = await count_lost(session, url, [*latencies, *failovers.writer.acknowledged])
     round_trips, gaps_s = sorted(1000 * took_s / rtt_ms for took_s in latencies.values()), failovers.gaps_s
     return {
         "rtt_ms": rtt_ms,
-        "heartbeat_ms": heartbeat_ms,
         "writes": len(round_trips),
         "round_trips_p50": round(statistics.median(round_trips), 2),
         "round_trips_mean": round(statistics.mean(round_trips), 2),
@@ -109,7 +106,7 @@ def main() -> int:
     parser.add_argument("--writers", type=int, default=8, help="concurrent writers (8)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of the latency measurement (5)")
     parser.add_argument("--failovers", type=int, default=2, help="failovers at each distance (2)")
-    parser.add_argument("--timers", choices=("advised", "default"), default="advised", help="Raft timeouts (advised)")
+    parser.add_argument("--fault", choices=("isolate", "kill"), default="isolate", help="of the leader (isolate)")
     parser.add_argument("--build", type=lambda text: Path(text).resolve(), help="run the voters of this checkout")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()

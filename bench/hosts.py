@@ -84,10 +84,12 @@ class Hosts:
         self._environment.network.hosts[CLIENT].enter()
 
     async def inject(self, node_id: str, fault: str) -> None:
-        """Inject one of ``HOST_FAULTS``."""
+        """Inject ``kill`` or one of ``HOST_FAULTS``."""
         match fault:
             case "isolate":
                 self._nemesis = Isolate((node_id,))
+            case "kill":
+                self._nemesis = Kill((node_id,))
             case "kill_after_cut":
                 cut = Isolate((self._cluster.rng.choice([voter for voter in self.voters if voter != node_id]),))
                 await cut.start(self._cluster)

@@ -8,7 +8,7 @@
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
-machine. Workers run at a lower priority than the voters, and a real one needs about 100 MB of memory.
+machine. All processes have the same priority, and a real worker needs about 100 MB of memory.
 
 A size works if the slots are busy, and there is no election and no problem. A cluster of under 20 nodes does not space
 its workers' reports out, so its items take more requests.
@@ -25,7 +25,7 @@ import signal
 import tempfile
 import time
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
@@ -49,9 +49,6 @@ WARM_UP_S_MAX: Final = 150.0
 READ_S: Final = 15.0
 READY_S = 120.0
 JOINING_STALL_S: Final = 180.0
-WORKERS_NICE: Final = 5
-VOTERS_NICE: Final = -15
-"""Only root may set it."""
 PAUSE_S: Final = 15.0
 LATE_S: Final = 5.0
 """A program that is this much overdue counts as stopped."""
@@ -86,8 +83,6 @@ class Run:
             hang_percent=options.hang_percent,
         )
         await cluster.wait_leader()
-        for pid in cluster.pids():
-            _set_priority(pid, VOTERS_NICE)
         await run_command("game", "add", str(folder), *cluster.flags())
         first_term = await self._term()
         if not options.ramp_s:
@@ -107,6 +102,7 @@ class Run:
         return figures | {
             "terms_while_starting": term - first_term,
             "new_terms": await self._term() - term,
+            "election_timeout": (await self._client.get("/raft/status"))["election_timeout"],
             "used_games": use.get("used_games", 0),
             "unused_games": use.get("unused_games", 0),
             "problems": [f"{one['kind']}: {one['cause']}" for one in (await self._client.problems())["items"]],
@@ -157,7 +153,6 @@ class Run:
             async with starting:
                 await process.start()
                 await process.ready(READY_S)
-            _set_priority(process.pid, WORKERS_NICE)
 
         await asyncio.gather(self._wait_joined(), *map(start, self._processes))
 
@@ -199,7 +194,6 @@ class Run:
                 await asyncio.sleep(1)
             await self._cluster.inject(leader, "kill")
             await self._cluster.heal(leader, "kill")
-            _set_priority(self._cluster.pid(leader), VOTERS_NICE)
         elif self._options.fault == "pause-fleet":
             for process in self._processes:
                 os.kill(process.pid, signal.SIGSTOP)
@@ -239,13 +233,6 @@ class Run:
             "follower_cores": round(meter.followers_cpu_s / took_s / (len(self._cluster.voters) - 1), 3),
             "leader_mib": meter.leader_bytes >> 20,
         }
-
-
-def _set_priority(pid: int, nice: int) -> None:
-    """In a real fleet no worker takes a voter's processor. Linux may share the processors by session first."""
-    with suppress(OSError):
-        os.setpriority(os.PRIO_PGRP, pid, nice)
-        Path(f"/proc/{pid}/autogroup").write_text(str(nice))
 
 
 async def measure(directory: Path, options: argparse.Namespace, settings: dict[str, str]) -> dict[str, Any]:
@@ -339,6 +326,7 @@ def show(found: dict[str, Any], options: argparse.Namespace) -> None:
         "workers": f"{options.workers} real and {options.light} light, with {options.slots} slots each",
         "slots' time in programs": f"{found['slots_share']:.1%}",
         "elections (new terms)": f"{found['new_terms']}, and {found['terms_while_starting']} while starting",
+        "election timeout": "{min_ms} to {max_ms} ms: {reason}".format_map(found["election_timeout"]),
         "problems": "; ".join(found["problems"]) or "none",
         "leader": f"{found['leader_cores']:.2f} cores, {found['leader_mib']} MiB",
         "a follower": f"{found['follower_cores']:.2f} cores",
