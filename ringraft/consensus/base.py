@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from ringraft.state.model import Applied, Command, Entry, Epoch, Outcome, record
 from ringraft.state.records import VoterTable
@@ -103,20 +103,34 @@ class Timeouts:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
-    """A point-in-time view of the consensus state."""
+class BriefStatus:
+    """Who leads, as this node sees it now. This part of ``Status`` is cheap enough to read for every request."""
 
-    node_id: str
     role: Role
     leader_id: str | None
     epoch: Epoch
+    has_quorum: bool
+    """On the leader: a majority is responding. On a follower: the leader sent a message within an election timeout."""
+
+    @property
+    def acting_leader_id(self) -> str | None:
+        """The leader, if it has a quorum. Without a quorum, ``leader_id`` may still name the last known leader."""
+        return self.leader_id if self.has_quorum else None
+
+
+AnyStatus = TypeVar("AnyStatus", bound=BriefStatus)
+
+
+@dataclass(frozen=True, slots=True)
+class Status(BriefStatus):
+    """A point-in-time view of the consensus state."""
+
+    node_id: str
     commit_index: int
     applied_index: int
     last_index: int
     snapshot_index: int
     log_bytes: int
-    has_quorum: bool
-    """On the leader: a majority is responding. On a follower: the leader sent a message within an election timeout."""
     leader_contact_s: float | None
     """Seconds since the last message from the leader; 0 on the leader, None if there has been none."""
     voters: Sequence[VoterStatus]
@@ -136,11 +150,6 @@ class Status:
     """Why the handshake fails, for each peer with which it does."""
     is_formed: bool = True
     """Whether this node has applied the entry that names the first voters. Until then it knows no command version."""
-
-    @property
-    def acting_leader_id(self) -> str | None:
-        """The leader, if it has a quorum. Without a quorum, ``leader_id`` may still name the last known leader."""
-        return self.leader_id if self.has_quorum else None
 
 
 @record
@@ -257,6 +266,8 @@ class Consensus(Protocol):
     async def stop(self) -> None: ...
 
     def status(self) -> Status: ...
+
+    def brief_status(self) -> BriefStatus: ...
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
         """Propose a command. The future gets its outcome or a ``ProposalError`` within ``deadline_s`` seconds."""

@@ -16,7 +16,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import DelayKind, Leadership, NotLeader, Replicated, SnapshotInfo, Status, Unavailable
+from ringraft.consensus.base import (
+    BriefStatus,
+    DelayKind,
+    Leadership,
+    NotLeader,
+    Replicated,
+    SnapshotInfo,
+    Status,
+    Unavailable,
+)
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.inbox import Inbox
@@ -236,6 +245,10 @@ class RaftNode:
     def status(self) -> Status:
         """The Raft status, before the leadership policy adjusts it."""
         return self._view.status()
+
+    def brief_status(self) -> BriefStatus:
+        """The brief Raft status, before the leadership policy adjusts it."""
+        return self._view.brief_status()
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
         """Propose a command. The future gets its outcome or a ``ProposalError`` within ``deadline_s`` seconds."""

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from ringraft.base.clock import Clock
 from ringraft.base.cluster_id import founding_prefix
-from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, SnapshotInfo, Status, Unavailable
+from ringraft.consensus.base import BriefStatus, Leadership, LoggedEntry, Replicated, SnapshotInfo, Status, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.meter import Meter
 from ringraft.consensus.modes.policy import LeadershipPolicy
@@ -122,6 +122,10 @@ class RaftConsensus:
         node = self.node
         status = node.modes.policy.adjust_status(node.status())
         return replace(status, refusals=dict(self._refusals)) if self._refusals else status
+
+    def brief_status(self) -> BriefStatus:
+        node = self.node
+        return node.modes.policy.adjust_status(node.brief_status())
 
     def watch(self) -> AsyncIterator[Leadership]:
         return self._feed.watch()

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, Status, VoterStatus
+from ringraft.consensus.base import BriefStatus, Leadership, LoggedEntry, Replicated, Status, VoterStatus
 from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.snapshot.coordinator import Snapshots
 from ringraft.consensus.voters import VoterSet
@@ -38,24 +38,36 @@ class StatusView:
         """Record a message from ``peer_id``."""
         self._heard_s[peer_id] = self._clock.monotonic_s()
 
+    def brief_status(self) -> BriefStatus:
+        log = self._log
+        leader_id = log.leader_id()
+        if log.is_leader():
+            has_quorum = log.has_quorum()
+        else:
+            contact_s = self._leader_contact_s()
+            has_quorum = leader_id is not None and contact_s is not None and contact_s <= log.timing.election_max_s
+        return BriefStatus(log.role(), leader_id, Epoch(self._replicated.generation, log.term()), has_quorum)
+
+    def _leader_contact_s(self) -> float | None:
+        if self._log.is_leader():
+            return 0.0
+        heard_s = self._log.last_heard_leader_s
+        return None if heard_s is None else self._clock.monotonic_s() - heard_s
+
     def status(self) -> Status:
-        log, now_s = self._log, self._clock.monotonic_s()
-        leads = log.is_leader()
-        heard_s = log.last_heard_leader_s
-        contact_s = 0.0 if leads else None if heard_s is None else now_s - heard_s
-        hears_leader = log.leader_id() is not None and contact_s is not None
+        log, now_s, brief = self._log, self._clock.monotonic_s(), self.brief_status()
         return Status(
             node_id=log.node_id,
-            role=log.role(),
-            leader_id=log.leader_id(),
-            epoch=Epoch(self._replicated.generation, log.term()),
+            role=brief.role,
+            leader_id=brief.leader_id,
+            epoch=brief.epoch,
             commit_index=log.commit_index(),
             applied_index=log.applied_index(),
             last_index=log.last_index(),
             snapshot_index=self._snapshots.index,
             log_bytes=log.log_bytes(),
-            has_quorum=log.has_quorum() if leads else hears_leader and (contact_s or 0.0) <= log.timing.election_max_s,
-            leader_contact_s=contact_s,
+            has_quorum=brief.has_quorum,
+            leader_contact_s=self._leader_contact_s(),
             voters=[self._voter_status(voter, now_s) for voter in self._voter_set.voters()],
             timeouts=log.timing.timeouts,
             learners=[self._voter_status(learner, now_s) for learner in self._voter_set.learners()],

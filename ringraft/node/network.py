@@ -48,7 +48,7 @@ class Network:
         if self.consensus is None:
             assert isinstance(self.membership, WorkerMembership)
             return self.membership.leader()
-        status = self.consensus.status()
+        status = self.consensus.brief_status()
         leader_id = status.acting_leader_id
         return Leader(leader_id, None if leader_id is None else self.peer_url(leader_id), status.epoch.number)
 

@@ -370,7 +370,7 @@ class Voter:
         return anchor_of(self.replica.machine.tables, config)
 
     def _leads(self) -> bool:
-        return self.consensus.status().acting_leader_id == self._node_id
+        return self.consensus.brief_status().acting_leader_id == self._node_id
 
     async def transfer_leadership(self) -> None:
         """If this node is the leader, transfer leadership to another voter within ``TRANSFER_S``."""

@@ -15,7 +15,16 @@ from typing import Protocol
 from weakref import WeakSet
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Consensus, Indeterminate, NotLeader, ProposalError, Role, Status, Unavailable
+from ringraft.consensus.base import (
+    BriefStatus,
+    Consensus,
+    Indeterminate,
+    NotLeader,
+    ProposalError,
+    Role,
+    Status,
+    Unavailable,
+)
 from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaim, WaitingClaims
 from ringraft.responses.work import WorkItem
@@ -243,7 +252,7 @@ class Replica:
     def advised(self, command: Command) -> Command:
         """Add the leader's choices to a claim. Any other node is only going to forward it."""
         assert isinstance(command.op, Claim)
-        if self._log().status().role is not Role.LEADER:
+        if self._log().brief_status().role is not Role.LEADER:
             return command
         return Command(claims.advise(self.machine.tables, command.op, self.log_now_ms()), command.key)
 
@@ -349,6 +358,10 @@ class Replica:
     def status(self) -> Status:
         """Return the consensus status, which is the only authority on who leads."""
         return self._log().status()
+
+    def brief_status(self) -> BriefStatus:
+        """Return the part of the consensus status that is cheap enough for every request."""
+        return self._log().brief_status()
 
     # Internals.
 

@@ -111,6 +111,9 @@ class FakeLog:
             is_formed=not cluster.needs_forming or bool(cluster.nodes[self.node_id].replica.machine.tables.voters),
         )
 
+    def brief_status(self) -> Status:
+        return self.status()
+
     def first_index(self) -> int:
         return 1
 

@@ -10,7 +10,16 @@ from typing import Any
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.archive.row import ArchiveRow
 from ringraft.base.clock import ManualClock
-from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, ProposalError, Replicated, Role, Status
+from ringraft.consensus.base import (
+    Indeterminate,
+    Leadership,
+    NotLeader,
+    ProposalError,
+    Replicated,
+    Role,
+    Status,
+    Timeouts,
+)
 from ringraft.state.commands import Add, Claim, Complete, Configure, NodeStatus, RegisterNode, Tick
 from ringraft.state.model import (
     COMMAND_VERSION,
@@ -247,4 +256,7 @@ class OneVoterLog:
             yield await queue.get()
 
     def status(self) -> Status:
-        return Status("n1", Role.LEADER, "n1", Epoch(0, 1), 0, 0, 0, 0, 0, True, 0.0, ())
+        return Status(Role.LEADER, "n1", Epoch(0, 1), True, "n1", 0, 0, 0, 0, 0, 0.0, (), Timeouts(300, 500, 4000))
+
+    def brief_status(self) -> Status:
+        return self.status()

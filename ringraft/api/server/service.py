@@ -25,7 +25,7 @@ from ringraft.auth.node_signature import NodeSigner, ReplayGuard
 from ringraft.auth.principals import ADMIN, Credentials, HostRule, Principal, host_names
 from ringraft.auth.problems import LeaderHint, Problem
 from ringraft.client.tokens import id_of
-from ringraft.consensus.base import ProposalError, SnapshotInfo, Status
+from ringraft.consensus.base import BriefStatus, ProposalError, SnapshotInfo, Status
 from ringraft.problems.listing import ProblemList
 from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
@@ -64,7 +64,7 @@ class Service:
         self.has_limits = asyncio.Event()
         """Set while the request schemas reflect the cluster-wide limits in the Raft log."""
         self._is_formed = False
-        self.leaders = LeaderWait(lambda: self.status().leader_id is not None)
+        self.leaders = LeaderWait(lambda: self.brief_status().leader_id is not None)
         own = [settings.node.bind, settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
         self.host_rule = HostRule(
             host_names([*own, socket.gethostname(), *settings.cluster.voters.values(), *settings.cluster.join])
@@ -179,9 +179,14 @@ class Service:
         status: Status = self.node.replica.status()
         return status
 
+    def brief_status(self) -> BriefStatus:
+        """The part of the consensus status that is cheap enough for every request."""
+        status: BriefStatus = self.node.replica.brief_status()
+        return status
+
     def leads(self) -> bool:
         """Whether this node is the leader, and has a quorum."""
-        return self.has_log and self.status().acting_leader_id == self.node_id
+        return self.has_log and self.brief_status().acting_leader_id == self.node_id
 
     def leader_hint(self) -> LeaderHint:
         """The leader and term to report in problem documents."""
@@ -193,7 +198,7 @@ class Service:
     def answer_headers(self, request_id: str) -> dict[str, str]:
         """The headers that every response has."""
         if self.has_log:
-            status = self.status()
+            status = self.brief_status()
             leader_id, term, index = status.acting_leader_id, status.epoch.number, self.node.replica.machine.index
         else:
             leader = self.node.leader()

@@ -24,7 +24,7 @@ from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from ringraft.consensus.base import Leadership, NotLeader, ProposalError, Role, Status, Unavailable
+from ringraft.consensus.base import AnyStatus, Leadership, NotLeader, ProposalError, Role, Unavailable
 from ringraft.consensus.modes.candidate import Stage, Times
 from ringraft.consensus.modes.lease import Effects, ElectionCore, Lease
 from ringraft.consensus.modes.lease_voter import LogView
@@ -136,7 +136,7 @@ class Bully:
     def leadership(self) -> Leadership:
         return Leadership(self.leader_id(), self._access.replicated.epoch)
 
-    def adjust_status(self, status: Status) -> Status:
+    def adjust_status(self, status: AnyStatus) -> AnyStatus:
         role = status.role
         if role is Role.LEADER and not self.leads():
             role = Role.FOLLOWER

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Leadership, ProposalError, Replicated, Status, Unavailable
+from ringraft.consensus.base import AnyStatus, Leadership, ProposalError, Replicated, Unavailable
 from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import PolicyMessage, encode
 from ringraft.consensus.core.pysyncobj_adapter import Configuration
@@ -121,7 +121,7 @@ class LeadershipPolicy(Protocol):
         """The current leader and epoch."""
         ...
 
-    def adjust_status(self, status: Status) -> Status:
+    def adjust_status(self, status: AnyStatus) -> AnyStatus:
         """Replace the Raft role, leader and epoch in ``status`` with the policy's."""
         ...
 
@@ -163,7 +163,7 @@ class RaftPolicy:
     def leadership(self) -> Leadership:
         return self._access.log_leadership()
 
-    def adjust_status(self, status: Status) -> Status:
+    def adjust_status(self, status: AnyStatus) -> AnyStatus:
         return status
 
     def on_message(self, peer_id: str, body: bytes) -> None:
