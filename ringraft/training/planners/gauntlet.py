@@ -53,6 +53,7 @@ TURNS: Final = 1000
 """A gauntlet does not know how many came before it, so it takes one of this many turns of opponents at random."""
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
+SHOWN_HASH_CHARS: Final = 12
 EMPTY_ROUNDS_MAX: Final = 3
 """The gauntlet fails after this many rounds without a finished game."""
 ERROR_CHARS_MAX: Final = 1000
@@ -104,6 +105,8 @@ class Gauntlet:
     games_per_round: int
     test: Sprt
     seed: int | None
+    generations: Mapping[str, int]
+    """Those of its opponents, as far as they are known."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
@@ -136,7 +139,9 @@ class Gauntlet:
         per_item = config.get("games_per_item", GAMES_PER_ITEM)
         check_step(len(opponents), min(per_round, gate.games), per_item)
         judge = Judge.of(config, game, gate, per_item, game.description.option(config, "simulations", stage="match"))
-        return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"))
+        known = {**Standing.of(config).generations, **config.get("opponent_generations", {})}
+        generations = {model: known[model] for model in map(model_name, opponents) if model in known}
+        return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"), generations)
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -173,6 +178,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         "gauntlet": name,
         "gate": not gate.is_open,
         "opponents": list(gauntlet.opponents),
+        **({"opponent_generations": gauntlet.generations} if gauntlet.generations else {}),
         "round": round_number + 1,
         "asked": asked + rest,
         "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.ledger.totals.items()},
@@ -310,6 +316,14 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
     return count
 
 
+def _agent_text(agent: str, generations: Mapping[str, int]) -> str:
+    """Name a model by its generation, or else by the start of its SHA-256."""
+    model = model_name(agent)
+    if model in generations:
+        return f"generation {generations[model]}"
+    return model[:SHOWN_HASH_CHARS] if len(model) == SHA256_CHARS else agent
+
+
 def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
     tallies = count.tallies
@@ -318,7 +332,9 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     total = sum(tallies.values(), Tally())
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
     warning = repeats.warning(repeated.games, repeated.distinct)
-    warning = agreement.warning([*count.checked.values()]) or (warning and f"against {most_repeated}: {warning}")
+    if warning:
+        warning = f"against {_agent_text(most_repeated, gauntlet.generations)}: {warning}"
+    warning = agreement.warning([*count.checked.values()]) or warning
     set_aside = agreement.set_aside_games(count.checked.values())
     return {
         "board_type": gauntlet.game.board_type,

@@ -225,6 +225,15 @@ def test_a_gauntlet_of_repeated_games_ends_undecided_with_a_warning() -> None:
         assert (verdict["passed"], verdict["games"], "warning" in verdict) == (True, 40, False)
 
 
+@pytest.mark.parametrize(("known", "name"), [({"b7" * 32: 6}, "generation 6"), ({}, "b7" * 6)])
+def test_a_running_gauntlets_warning_names_a_model_by_its_generation(known: dict[str, int], name: str) -> None:
+    config = {"board_type": "hex5", "candidate": MODEL, "opponents": ["b7" * 32], "cluster": {"generations": known}}
+    step = gauntlet.plan("g", config, {})
+    result = {"wins": 20, "draws": 0, "losses": 0, "distinct": 2}
+    done = {item["work_id"]: FinishedItem("COMPLETED", result, config=item["config"]) for item in step.spawn}
+    assert gauntlet.report("g.1", step.then["config"], done)["warning"].startswith(f"against {name}: distinct games")
+
+
 @pytest.mark.parametrize(("body", "limit"), [({}, 1300), ({"elo0": -150, "elo1": 200}, 400), ({"elo1": 1e-9}, 10_000)])
 def test_the_default_limit_of_games_follows_from_the_test(body: dict[str, Any], limit: int) -> None:
     assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).judge.gate.games == limit
