@@ -28,9 +28,9 @@ def test_a_steady_gain_is_measured_and_gets_a_yes_within_20_generations():
     assert min(found["rating_held"], found["gain_held"], found["yes_by_20"]) >= 90
 
 
-def test_a_gain_that_stops_is_seen_as_a_plateau():
+def test_a_gain_that_stops_loses_its_yes():
     found = outcomes("stops", 60, by_tier(5, long=50))
-    assert found["yes_ever"] >= 90 and found["plateau_at_end"] >= 80
+    assert found["yes_ever"] >= 90 and found["yes_at_end"] <= 20
 
 
 def test_a_long_run_plays_near_and_far_opponents_from_a_short_list():

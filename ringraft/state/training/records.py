@@ -176,21 +176,34 @@ class Strength:
     """The opponents whose games would tell little about the next model."""
     plateau_since: int
     """The newest generation when its present plateau was first seen; 0 without one."""
+    accepted: Annotated[int, Since(10)] = 0
+    """The generation at which a user last accepted a fall. Earlier ones do not count."""
+    suspects: Annotated[tuple[int, ...], Since(10)] = ()
+    """With ``is_suspect``: the generations that seem to have fallen, newest first."""
+    reference: Annotated[int, Since(10)] = 0
+    """With ``is_suspect``: a generation that is rated like the run's peak."""
 
 
 @record
 class Check:
-    """A match of a generation that may have fallen against its strongest ancestor."""
+    """The matches of the generations up to ``generation``, which may have fallen, against an earlier one."""
 
     loop_id: str
     generation: int
     strongest: int
+    """The generation that a fall leads back to."""
     step: str
     """The id of its unfinished step; empty once it has ended."""
     fall_elo: int = 0
     """The lower end of the 95 % interval of the fall that it confirmed. 0 if there is none, or no longer."""
     record: tuple[int, int, int] = (0, 0, 0)
-    """The fallen generation's wins, draws and losses."""
+    """The wins, draws and losses of ``generation``, if the check came to a decision."""
+    reference: Annotated[int, Since(10)] = 0
+    """As in ``Strength``."""
+
+    @property
+    def opponent(self) -> int:
+        return self.reference or self.strongest
 
 
 @stored("strength", key=lambda one: one.key, since=9)
