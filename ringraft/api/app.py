@@ -10,6 +10,7 @@ from ringraft.api.admin import archive_sync, audit, backup, config, notify, toke
 from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
 from ringraft.api.admin.archive_upkeep import UPKEEP_DEADLINE_S, UPKEEP_S, ArchiveUpkeep
+from ringraft.api.admin.audit_log import AUDIT_LOG, STORE_S, AuditLog
 from ringraft.api.cluster import (
     dashboard,
     digests,
@@ -195,6 +196,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
         )
         app[ARCHIVE_UPKEEP] = ArchiveUpkeep(service, app[OUTPUT_SYNC])
         service.problems.include(storage=app[ARCHIVE_UPKEEP].problems)
+        app[AUDIT_LOG] = AuditLog(service)
+        node.replica.listen(app[AUDIT_LOG].take_new)
         limits = _LimitsWatcher(service, pipeline, node.replica)
         limits.refresh()
         node.replica.listen(lambda _applied: limits.refresh())
@@ -224,10 +227,10 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("quotas", LOOK_S, service.problems.polled(lambda: quotas.of_quotas(service)))
     loops.every("verdicts", RATINGS_EVERY_S, problems.verdict_check(service))
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
+    loops.every("audit_log", STORE_S, app[AUDIT_LOG].store, deadline_s=UPKEEP_DEADLINE_S)
+    archive_fill = ArchiveSync(service, app[ELO_SYNC], app[AUDIT_LOG])
     loops.every("archive_upkeep", UPKEEP_S, app[ARCHIVE_UPKEEP].run, deadline_s=UPKEEP_DEADLINE_S)
-    loops.every(
-        "archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service, app[ELO_SYNC]).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S
-    )
+    loops.every("archive_fill", ARCHIVE_SYNC_S, archive_fill.run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 
 
 class _LimitsWatcher:

@@ -29,8 +29,8 @@ class Admin(Subject):
     async def revoke_token(self, token_id: str, *, workers: bool = False) -> admin.TokenRevoked:
         return await self._write("/admin/tokens/revoke", given(token_id=token_id, workers=workers or None), None)
 
-    async def audit(self, *, limit: int) -> parts.Page[admin.AuditEntry]:
-        return await self._get("/admin/audit", limit=limit)
+    async def audit(self, *, limit: int, role: str | None = None) -> parts.Page[admin.AuditEntry]:
+        return await self._get("/admin/audit", limit=limit, role=role)
 
     async def note(self, action: str, detail: str) -> admin.Audited:
         return await self._write("/admin/audit", {"action": action, "detail": detail}, None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringraft.archive.audit import AuditTable
 from ringraft.archive.failures import FailureTable
 from ringraft.archive.files import CheckpointTable
 from ringraft.archive.folding import FoldTables
@@ -18,4 +19,5 @@ TABLES: tuple[DerivedTables, ...] = (
     UsageTables(),
     CheckpointTable(),
     FoldTables(),
+    AuditTable(),
 )

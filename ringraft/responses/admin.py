@@ -137,6 +137,8 @@ class AuditEntry(TypedDict):
     at: Time
     by: str
     action: str
+    effects: list[str]
+    """Empty for a request that was recorded before it ran."""
     detail: str
     node_id: str
     request_id: str

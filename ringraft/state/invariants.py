@@ -249,7 +249,7 @@ def check_record_tables(tables: Tables) -> None:
     assert all(0 < len(one.models) <= MODEL_HISTORY_MAX for one in tables.lineages.values()), (
         "a variant's model history is empty or too long"
     )
-    assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
+    assert all(len(share) <= AUDIT_MAX for share in tables.indexes.audit_shares.values()), "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
     assert len(tables.node_limits) <= NODE_LIMITS_MAX, "too many node limits"
     assert len(tables.gang_reservations) <= 1, "two gangs are reserving workers at once"

@@ -16,7 +16,7 @@ from weakref import WeakSet
 from ringraft.responses.work import QueueStatus, Why, WorkItem
 from ringraft.state import commands as ops
 from ringraft.state import snapshot, view
-from ringraft.state.cluster.decide import node
+from ringraft.state.cluster.decide import audit, node
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.digest import Digest
 from ringraft.state.dispatch import DECIDERS, Decider
@@ -26,6 +26,7 @@ from ringraft.state.model import (
     BASELINE,
     EVENTS_PER_ENTRY,
     Applied,
+    AuditNote,
     Command,
     Done,
     Entry,
@@ -99,6 +100,8 @@ class StateMachine:
         if at.events > EVENTS_ROOM:
             message = "the requests batched into this log entry emitted too many events: send this request again"
             return Rejected("queue_full", message)
+        if command.audit is not None:
+            return self._run_audited(command, command.audit, at)
         if isinstance(op, ops.CompleteBatch):
             return self._complete_batch(op, at)
         if key is None or not op.declared.is_keyed:
@@ -107,6 +110,16 @@ class StateMachine:
         if known is not None and time.is_key_live(self._tables, known, at.log_ms):
             return idempotency.replay(self._tables, known, key, at)
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
+
+    def _run_audited(self, command: Command, note: AuditNote, at: EntryContext) -> Outcome:
+        """Apply a command together with its audit entry. One that is refused, or repeated with its key, gets none."""
+        tables, key = self._tables, command.key
+        known = None if key is None else tables.keys.get((key.principal, key.key))
+        is_repeat = command.op.declared.is_keyed and known is not None and time.is_key_live(tables, known, at.log_ms)
+        outcome = self._run(Command(command.op, key), at)
+        if isinstance(outcome, Done) and not is_repeat:
+            self._put_records(audit.with_note(tables, note, outcome.value, at))
+        return outcome
 
     def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
         try:  # As ``_guarded`` does, without a further call for each command.

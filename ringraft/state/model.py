@@ -415,12 +415,25 @@ class Key:
 
 
 @record
+class AuditNote:
+    """What the audit log records of a command, in the entry that applies it. See ``AuditRecord``."""
+
+    by: str
+    action: str
+    effects: tuple[str, ...] = ()
+    detail: str = ""
+    node_id: str = ""
+    request_id: str = ""
+
+
+@record
 class Command:
     """An operation with its optional idempotency key."""
 
     op: Any
     """An ``Op``."""
     key: Key | None = None
+    audit: Annotated[AuditNote | None, Since(10, is_hint=True)] = None
 
 
 @record

@@ -1,4 +1,4 @@
-"""Copies archived items and game results from other voters to a voter that started from a snapshot.
+"""Copies archived items, game results and the audit log from other voters to a voter that started from a snapshot.
 
 Such a voter never saw the finished items that were moved to the archive before the snapshot. It reads the other voters'
 archives once, until it has read a complete archive or all of them. The last page has the totals of folded items.
@@ -17,6 +17,7 @@ from typing import Final
 
 import aiohttp
 
+from ringraft.api.admin.audit_log import AuditLog
 from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.service import Service
@@ -47,9 +48,10 @@ ANSWER_BYTES_MAX: Final = 64 << 20
 class ArchiveSync:
     """Fills the gaps in this voter's archive of finished items from the other voters' archives."""
 
-    def __init__(self, service: Service, results: EloSync) -> None:
+    def __init__(self, service: Service, results: EloSync, audit_log: AuditLog) -> None:
         self._service = service
         self._results = results
+        self._audit_log = audit_log
         self._positions: dict[tuple[str, str], int] = {}
         """By voter and the id of its data directory: the last row that was read."""
 
@@ -84,6 +86,7 @@ class ArchiveSync:
             try:
                 is_whole = await self._read(node_id, record.data_id, index)
                 await self._results.copy_from(node_id)
+                await self._audit_log.copy_from(node_id)
             except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as error:
                 fault = f"copying from {node_id} failed: {str(error) or type(error).__name__}"
                 continue

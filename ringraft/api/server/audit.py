@@ -1,4 +1,7 @@
-"""Records privileged requests in the replicated audit log before they are executed."""
+"""Records privileged requests in the replicated audit log before they are executed.
+
+That covers those which fail or make no command. Any other request is recorded with its command, by ``permissions``.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.route import Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import KINDS, Problem
-from ringraft.state.cluster.decide.audit import DETAIL_CHARS_MAX
+from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX, DETAIL_CHARS_MAX
 from ringraft.state.commands import Audit
 from ringraft.state.model import Command
 
@@ -43,7 +46,7 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
         # A worker forwards the request with the developer's token, and the receiving voter audits it.
         return
     body = {
-        "action": f"{route.method} {path}"[:128],
+        "action": f"{route.method} {path}"[:ACTION_CHARS_MAX],
         "detail": _summary(body) if route.body is not None else "",
         "node_id": node_id,
     }

@@ -11,6 +11,7 @@ from typing import Any
 from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_any, forward_to_node
 from ringraft.api.server.partition import is_cut_off
+from ringraft.api.server.permissions import gate
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
 from ringraft.api.server.retries import Retry, after_read, after_write, leaves_unknown, unanswered
 from ringraft.api.server.review.reports import REVIEW
@@ -189,6 +190,8 @@ async def _wait_for_leader(call: Call, since: int) -> None:
 
 
 async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalError | WaitersFull:
+    """Raises Problem (403)."""
+    command = _permitted(call, command)
     try:
         if call.wait_s > 0:
             wait_left_s = min(call.wait_s, call.left_s())
@@ -204,6 +207,18 @@ async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalEr
         return error
     assert isinstance(outcome, Done | Rejected)
     return outcome
+
+
+def _permitted(call: Call, command: Command) -> Command:
+    is_recorded = call.route is not None and call.route.is_privileged
+    return gate.permit(
+        call.node.replica.machine.tables,
+        call.principal,
+        command,
+        action=None if is_recorded else f"{call.request.method} {call.request.path}",
+        node_id=call.service.node_id if call.signature is None else call.signature.sender,
+        request_id=call.request_id,
+    )
 
 
 def _retry_or_raise(call: Call, step: Retry | Problem) -> Retry:

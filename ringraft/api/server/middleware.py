@@ -27,6 +27,7 @@ from ringraft.api.server.query import parse_query, parse_text
 from ringraft.api.server.route import CALL, JSON_TYPE, AnsweredElsewhere, BodyLimit, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import from_cluster
+from ringraft.api.server.trust import OPEN_TO_BANNED, is_banned
 from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
@@ -370,6 +371,9 @@ def authorise(call: Call, route: Route) -> None:
             raise unauthenticated()
         need = " or ".join(role.value for role in route.roles)
         raise Problem("forbidden", f"{route.path} needs the role {need}; this credential has {call.principal.role}")
+    if route.path not in OPEN_TO_BANNED and is_banned(call.service.tables(), call.principal):
+        node_id = call.principal.node_id
+        raise Problem("forbidden", f"{node_id} is banned; a developer lifts that with: ringraft node unban {node_id}")
 
 
 def note_worker(call: Call, route: Route) -> None:

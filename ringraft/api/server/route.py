@@ -12,6 +12,7 @@ from aiohttp import web
 
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.service import Service
+from ringraft.api.server.trust import OPEN_TO_BANNED, is_banned
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.node_signature import NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
@@ -227,7 +228,9 @@ class Call:
         if self.is_forwarded or not self.service.has_log or self.route is None:
             return False
         principal = self.service.credentials.principal(self.request.headers.get("Authorization"))
-        return principal is None or not principal.may(self.route.roles)
+        if principal is None or not principal.may(self.route.roles):
+            return True
+        return self.route.path not in OPEN_TO_BANNED and is_banned(self.service.tables(), principal)
 
 
 CALL: web.RequestKey[Call] = web.RequestKey("call", Call)

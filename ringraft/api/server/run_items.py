@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from ringraft.auth.principals import Principal, Role
+from ringraft.auth import effects
+from ringraft.auth.principals import Principal
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
@@ -29,12 +30,9 @@ def admit(
     ``approved_dir`` is set on a cluster without a secret. A file in that directory then proves that a local user sent
     the item.
     """
-    if not principal.may((Role.DEVELOPER,)):
-        raise Problem(
-            "forbidden",
-            f"running a command needs the role developer or admin, and this credential has {principal.role}; "
-            "an admin makes a token with: ringraft token create developer",
-        )
+    # The gate checks this too, but the caller should hear of it before the faults of the item.
+    if principal.role not in effects.RUN_COMMAND.holders:
+        raise effects.RUN_COMMAND.refusal(principal)
     if not run_config.CHECKER.accepts(config):
         raise problem_from_faults(run_config.CHECKER.faults(config, f"{pointer}/config"))
     if not config["command"][0]:

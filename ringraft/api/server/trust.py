@@ -16,6 +16,23 @@ from ringraft.state.tables import Tables
 HOW_TO_TRUST: Final = "an admin trusts a worker by giving it a token made with: ringraft token create worker --trusted"
 
 
+OPEN_TO_BANNED: Final = frozenset(
+    {
+        *(f"/work/{verb}" for verb in ("claim", "start", "renew", "reclaim", "release", "fail")),
+        *("/work/complete", "/work/complete_batch", "/work/stream"),
+        *("/nodes/register", "/nodes/heartbeat", "/nodes/traffic", "/relay/connect", "/gossip"),
+    }
+)
+"""A banned worker needs these to stay visible, and to learn that it has lost its items. It is granted none."""
+
+
+def is_banned(tables: Tables | None, principal: Principal) -> bool:
+    """Whether this is the token of a banned worker. A node without the log learns that from ``/whoami``."""
+    if tables is None or not tables.distrusts or principal.role is not Role.WORKER:
+        return False
+    return (principal.node_id or "").lower() in tables.distrusts
+
+
 def trust_of(tables: Tables, node_id: str) -> bool | None:
     """Whether all tokens of a node are trusted; None if it has none, and so has the cluster secret."""
     if (enrolled := token_of(tables, node_id)) is not None and not enrolled.is_trusted:

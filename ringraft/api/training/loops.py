@@ -14,6 +14,7 @@ import msgpack
 
 from ringraft.api.server import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import branches, continuation, generations, plans, rollback_games, safeguards
@@ -92,7 +93,7 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         body = variants.with_game(tables, dict(call.body), STAGES)
         game = game_catalog.of_config(tables, body)
-        safeguards.admit(call, game.loop_defaults)
+        safeguards.admit(call)
         if body.pop(continuation.KEEP, False):
             key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
             return continuation.with_kept(tables, key, body, {*CHANGEABLE, "endless"})
@@ -121,6 +122,7 @@ class Loops(plans.Plans):
             op = StartLoop(name, msgpack.packb(config), order_of(tables, name, config), trained, call.principal.name)
         first = op or await self._first_step(call, name, config)
         if name not in tables.loops:  # Otherwise the request is a repeat.
+            gate.check(tables, call.principal, first)  # A loop that is refused must leave no fork behind.
             await (branches.commit_fork(call, fork) if fork else branches.set_source(call, key, name, config))
         return first
 
@@ -198,13 +200,14 @@ class Loops(plans.Plans):
             raise Problem("not_found", f"there is no loop {name} that can be changed")
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
         config = loop.changed(unpacked_map(record.settings), changes)
-        safeguards.admit(call, game_catalog.of_config(tables, config).loop_defaults)
+        safeguards.admit(call)
         order = None if record.order is None else order_of(tables, name, config)
-        if "games_from" in call.body and record.state not in (DONE, CANCELLED):
-            await branches.set_source(call, record.key, name, config)
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
         lifts_budget = "budget" in call.body and why_over_budget(tables, record, config.get("budget")) is None
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
+        if "games_from" in call.body and record.state not in (DONE, CANCELLED):
+            gate.check(tables, call.principal, op)  # A change that is refused must leave the source as it is.
+            await branches.set_source(call, record.key, name, config)
         changed: LoopChanged = await commit(call, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
         return {**changed, "config": record.key, "is_resumed": is_resumed, "warnings": self._warnings(call, config)}

@@ -8,7 +8,6 @@ from typing import Any
 
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
-from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.games.loop_fields import SAFEGUARDS
 from ringraft.problems.strength import generation_to_recover
@@ -23,14 +22,10 @@ from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.loops import settings_of
 
 
-def admit(call: Call, defaults: Mapping[str, Any]) -> None:
-    """Raise Problem if the cluster or the caller cannot have the requested safeguards. ``defaults`` are the game's."""
+def admit(call: Call) -> None:
+    """Raise Problem if the cluster cannot have the requested safeguards."""
     if given := [name for name in SAFEGUARDS if name in call.body]:
         _check_version(call.node.replica.machine.tables, given[0])
-    is_own_choice = call.body.get("on_collapse") == "rollback" and defaults.get("on_collapse") != "rollback"
-    if is_own_choice and not call.principal.may((Role.DEVELOPER,)):
-        message = "on_collapse=rollback restores code, so it needs the developer role or the game's default; use pause"
-        raise Problem("forbidden", message)
 
 
 def _check_version(tables: Tables, what: str) -> None:

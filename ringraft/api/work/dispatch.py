@@ -23,6 +23,7 @@ from aiohttp import web
 from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.fair_queue import Ticket
 from ringraft.api.server.forward import CONNECT_S_MAX
+from ringraft.api.server.permissions import gate
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
 from ringraft.api.server.retries import after_write, is_for_next_leader, leaves_unknown, unanswered
 from ringraft.api.server.review.reports import Review
@@ -143,6 +144,19 @@ class Dispatcher:
 
     def dispatch(self, call: StreamCall) -> None:
         """Propose the call if this node leads, else forward it to the leader."""
+        node = self._service.node
+        try:
+            call.command = gate.permit(
+                node.replica.machine.tables,
+                call.principal,
+                call.command,
+                action=f"stream {call.verb.name}",
+                node_id=self._service.node_id,
+                request_id=call.span.context,
+            )
+        except Problem as problem:
+            call.answer(*problem_answer(self._service, problem))
+            return
         if type(call.command.op) is Retry:
             self._dispatch_with_archived(call)
             return
@@ -153,7 +167,6 @@ class Dispatcher:
             return
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
-        node = self._service.node
         command = call.command
         if type(command.op) is Claim and node.replica.machine.tables.loops:
             command = node.replica.advised(command)

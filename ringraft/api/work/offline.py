@@ -16,6 +16,7 @@ from aiohttp import web
 from ringraft.api.server import strictjson
 from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.partition import is_cut_off
+from ringraft.api.server.permissions import gate
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
@@ -75,6 +76,7 @@ class OfflineAdds:
             except Problem as problem:
                 if problem.code not in STORE_AFTER_ERRORS:
                     raise
+        gate.check(service.node.replica.machine.tables, call.principal, op)
         return await self._store(call, verb)
 
     async def _store(self, call: Call, verb: Verb) -> Reply:

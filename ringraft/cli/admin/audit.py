@@ -1,4 +1,4 @@
-"""``ringraft audit``: the replicated record of administrative requests."""
+"""``ringraft audit``: the record of who has done what."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringraft.client.admin import Admin
 def audit() -> None:
     """Read or annotate the audit log.
 
-    The audit log records every administrative request before it runs, so it also has those that failed.
+    The audit log records who has run code, changed a run, steered work or administered the cluster.
 
     \b
     Examples:
@@ -23,12 +23,14 @@ def audit() -> None:
 
 commands = Commands(Admin, audit)
 commands.read(
-    "list", Admin.audit, "List administrative requests, newest first.",
+    "list", Admin.audit, "List the entries, newest first.",
     Rows("items", {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
-                   "DETAIL~": "detail"}, "the audit log is empty"),
+                   "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail"},
+         "the audit log is empty"),
     example="audit list --limit 10",
     options=[click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True,
-                          help="Maximum number of entries.")],
+                          help="Maximum number of entries."),
+             click.option("--role", help="Only the entries of this role, such as submitter.")],
 )  # fmt: skip
 commands.write(
     "note", Admin.note, "Add your own entry to the audit log.", "added audit entry {number}",

@@ -93,6 +93,8 @@ class AuditRecord(Stored):
     node_id: str
     """The node that received the request."""
     request_id: str
+    effects: Annotated[tuple[str, ...], Since(10)] = ()
+    """The names of its command's effects. Empty for a request that was recorded before it ran."""
 
 
 @stored("configured", since=5)

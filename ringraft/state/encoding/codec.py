@@ -11,12 +11,13 @@ from typing import Any
 
 from ringraft.state.encoding.versions import KINDS, OPS, TAGS
 from ringraft.state.fields import CodecError, Place, RecordCodec, codec_for, pack, path_of, plain_codec, unpack
-from ringraft.state.model import Command, Entry, Epoch, Key, Stored
+from ringraft.state.model import AuditNote, Command, Entry, Epoch, Key, Stored
 
 ENTRY_VERSION = 1
 
 _OP_FORMS = {tag: RecordCodec(kind) for tag, kind in OPS.items()}
 _KEY = RecordCodec(Key)
+_AUDIT = RecordCodec(AuditNote)
 _INT = plain_codec(int)
 
 
@@ -41,6 +42,8 @@ def _command_to_list(command: Command) -> list[Any]:
     if tag is None:
         raise CodecError(f"{type(command.op).__name__} is not a command")
     parts = _OP_FORMS[tag].to_map(command.op)
+    if command.audit is not None:
+        return [tag, parts, command.key and _KEY.to_list(command.key), _AUDIT.to_list(command.audit)]
     return [tag, parts] if command.key is None else [tag, parts, _KEY.to_list(command.key)]
 
 
@@ -64,13 +67,16 @@ def decode_command(data: bytes) -> Command:
 
 
 def _command_from_list(value: Any, where: Place) -> Command:
-    if type(value) is not list or len(value) not in (2, 3):
-        raise CodecError(f"{path_of(where)} is not a list of opcode, fields and key")
+    if type(value) is not list or len(value) not in (2, 3, 4):
+        raise CodecError(f"{path_of(where)} is not a list of opcode, fields, key and audit note")
     form = _OP_FORMS.get(value[0]) if type(value[0]) is str else None
     if form is None:
         raise CodecError(
             f"{path_of(where)} has the unknown opcode {value[0]!r}: it is from a newer version, or damaged"
         )
+    if len(value) == 4:
+        key = None if value[2] is None else _KEY.from_list(value[2], (where, "key"))
+        return Command(form.from_map(value[1], (where, value[0])), key, _AUDIT.from_list(value[3], (where, "audit")))
     key = _KEY.from_list(value[2], (where, "key")) if len(value) == 3 else None
     return Command(form.from_map(value[1], (where, value[0])), key)
 

@@ -69,10 +69,10 @@ def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
     """
     if table.version >= COMMAND_VERSION:
         return command
-    op = _without_hints(command.op, table.version)
-    newer = dict(_newer_parts(op, table.version))
+    fitting: Command = _without_hints(command, table.version)
+    newer = dict(_newer_parts(fitting.op, table.version))
     if not newer:
-        return command if op is command.op else Command(op, command.key)
+        return fitting
     since = max(newer.values())
     rows = table.voters.values()
     behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)

@@ -8,6 +8,7 @@ import pytest
 
 from ringraft.api.admin import archive_sync
 from ringraft.api.admin.archive_sync import ArchiveSync
+from ringraft.api.admin.audit_log import AUDIT_LOG
 from ringraft.api.cluster import members
 from ringraft.api.training.elo_sync import ELO_SYNC
 from ringraft.archive import store
@@ -43,7 +44,7 @@ def real_archive(node: FakeNode) -> Archive:
 
 
 async def sync(node: FakeNode) -> None:
-    await ArchiveSync(node.service, node.app[ELO_SYNC]).run()
+    await ArchiveSync(node.service, node.app[ELO_SYNC], node.app[AUDIT_LOG]).run()
 
 
 async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:

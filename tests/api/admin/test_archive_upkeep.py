@@ -11,6 +11,7 @@ import pytest
 from bench.archive import GAMES, LOOP, VARIANT, loop_item, row_of
 from ringraft.api.admin.archive_sync import ArchiveSync
 from ringraft.api.admin.archive_upkeep import ArchiveUpkeep
+from ringraft.api.admin.audit_log import AUDIT_LOG
 from ringraft.api.app import ARCHIVE_UPKEEP
 from ringraft.api.training.elo_sync import ELO_SYNC
 from ringraft.api.work.output_sync import OUTPUT_SYNC
@@ -191,7 +192,7 @@ async def test_a_voter_that_missed_items_ends_with_the_same_totals(api, own_fold
     count = await lacking.archive.count()
     await later(lacking, 2 * DAY_MS)
     assert await lacking.archive.count() == count, "an incomplete archive is not folded"
-    await ArchiveSync(lacking.service, lacking.app[ELO_SYNC]).run()
+    await ArchiveSync(lacking.service, lacking.app[ELO_SYNC], lacking.app[AUDIT_LOG]).run()
     for node in (whole, lacking):
         await upkeep(node)
         async with ApiClient(node) as asked:

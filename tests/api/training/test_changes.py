@@ -5,8 +5,10 @@ import pytest
 from ringraft.state.cluster.decide import audit
 from ringraft.state.training.decide import change
 from ringraft.training.history.changes import changes_view, settings_at
+from tests.api.finishing import ok
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, SIZES, TOY
+from tests.api.training.test_safeguards import SUBMITTER
 from tests.wording import Naming
 
 run, add = test_rollback.run, test_rollback.add
@@ -40,11 +42,15 @@ async def test_other_code_and_the_next_loop_of_a_run_are_changes(run, add):
 
 async def test_many_changes_are_bounded_and_leave_the_audit_trail_to_administrators(run, monkeypatch):
     monkeypatch.setattr(change, "CHANGES_MAX", 3)
-    monkeypatch.setattr(audit, "UNPRIVILEGED_MAX", 2)
+    monkeypatch.setattr(audit, "AUDIT_MAX", 2)
     loop = (await run.start("endless"))["id"]
     for width in range(2, 8):
-        await run.post("/loop/set", id=loop, params={"width": width})
+        await ok(run.api.post("/loop/set", {"id": loop, "params": {"width": width}}, headers=SUBMITTER))
     assert [one["settings"][0]["new"] for one in changes_view(run.tables, KEY)] == [5, 6, 7]
-    assert [one.action for one in run.tables.audit.values()] == ["POST /games", *["POST /loop/set"] * 2]
+    assert [one.action for one in run.tables.audit.values()] == [
+        "POST /games",
+        "POST /loop/start",
+        *["POST /loop/set"] * 2,
+    ]
     await run.post("/loop/set", id=loop, params={"width": "x" * change.CHANGES_BYTES_MAX})
     assert len(changes_view(run.tables, KEY)) == 1

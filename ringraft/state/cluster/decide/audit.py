@@ -1,42 +1,77 @@
-"""The audit trail of administrators' requests.
+"""The newest part of the audit log. It is replicated, so the owner of one node cannot erase it.
 
-The trail is replicated, so the owner of one node cannot erase it.
+Each role has its own share, so an entry replaces only an older one of the same role. The voters' archives keep more.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from ringraft.state.cluster import commands as ops
+from ringraft.state.cluster.decide.credential import ROLES
 from ringraft.state.cluster.records import AuditRecord, ClusterTables
-from ringraft.state.model import Done, Rejected
+from ringraft.state.legacy import audit as legacy
+from ringraft.state.model import AuditNote, Done, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
+from ringraft.state.queue.storage.indexes import Indexes
 
 AUDIT_MAX = 1000
-"""The most records in the audit trail. Older ones are dropped."""
-
-UNPRIVILEGED_MAX = AUDIT_MAX // 10
+"""The most entries of one role in the state. Older ones are dropped."""
+SHARES_SINCE = 10
+ACTION_CHARS_MAX = 128
 DETAIL_CHARS_MAX = 512
+CLUSTER = "cluster"
+"""The share of what the cluster does by itself."""
+ID_FIELDS = ("work_id", "campaign_id", "schedule_id", "id")
+"""The fields of an outcome that name what the command has created or changed."""
+
+Records = dict[RecordId, AuditRecord | None]
+
+
+def role_of(author: str) -> str:
+    """A token's name starts with its role. ``anybody`` is the admin of a cluster without a secret."""
+    role = "admin" if author == "anybody" else author.partition(":")[0]
+    return role if role in ROLES else CLUSTER
 
 
 @decides(ops.Audit)
 def note(tables: ClusterTables, op: ops.Audit, at: EntryContext) -> Decision | Rejected:
-    trail = tables.audit
-    number = next(reversed(trail)) + 1 if trail else 1
-    record = AuditRecord(number, at.wall_ms, op.by, op.action, op.detail[:DETAIL_CHARS_MAX], op.node_id, op.request_id)
-    over = [("audit", one) for one in list(trail)[: max(0, len(trail) + 1 - AUDIT_MAX)]]
-    return Decision(Done({"number": number}), records={**dict.fromkeys(over), ("audit", number): record})
+    record = _numbered(tables, AuditNote(op.by, op.action, (), op.detail, op.node_id, op.request_id), op.detail, at)
+    records = _appended(tables, record) if tables.version >= SHARES_SINCE else legacy.with_request(tables, record)
+    return Decision(Done({"number": record.number}), records=records)
 
 
-def with_unprivileged(
-    tables: ClusterTables, by: str, action: str, detail: str, at: EntryContext
-) -> dict[RecordId, AuditRecord | None]:
-    """Record an action that any submitter may take. Many of them replace each other, and not the administrators'."""
-    trail = tables.audit
-    number = next(reversed(trail), 0) + 1
-    records: dict[RecordId, AuditRecord | None] = {}
-    alike = [one.number for one in trail.values() if one.action == action]
-    if len(alike) >= UNPRIVILEGED_MAX:
-        records["audit", alike[0]] = None
-    elif len(trail) >= AUDIT_MAX:
-        records["audit", next(iter(trail))] = None
-    records["audit", number] = AuditRecord(number, at.wall_ms, by, action, detail[:DETAIL_CHARS_MAX], "", "")
-    return records
+def with_note(tables: ClusterTables, note: AuditNote, outcome: Mapping[str, Any], at: EntryContext) -> Records:
+    """Record a command that was applied. Only its outcome has an id that the cluster has generated."""
+    names = (outcome[name] for name in ID_FIELDS if isinstance(outcome.get(name), str))
+    name = next(names, "")
+    detail = note.detail if name in note.detail else f"{name}: {note.detail}"
+    return _appended(tables, _numbered(tables, note, detail, at))
+
+
+def with_loop_set(tables: ClusterTables, by: str, detail: str, at: EntryContext) -> Records:
+    """Since ``SHARES_SINCE`` the command brings its own note."""
+    if tables.version >= SHARES_SINCE:
+        return {}
+    return legacy.with_loop_set(tables, _numbered(tables, AuditNote(by, "POST /loop/set"), detail, at))
+
+
+def _numbered(tables: ClusterTables, note: AuditNote, detail: str, at: EntryContext) -> AuditRecord:
+    number = next(reversed(tables.audit), 0) + 1
+    detail = detail[:DETAIL_CHARS_MAX]
+    return AuditRecord(number, at.wall_ms, note.by, note.action, detail, note.node_id, note.request_id, note.effects)
+
+
+def _appended(tables: ClusterTables, record: AuditRecord) -> Records:
+    share = tables.indexes.audit_shares.get(role_of(record.by), {})
+    records: Records = {("audit", next(iter(share))): None} if len(share) >= AUDIT_MAX else {}
+    return records | {("audit", record.number): record}
+
+
+def index_entry(indexes: Indexes, old: AuditRecord | None, new: AuditRecord | None) -> None:
+    """Index an entry that is added or removed."""
+    if new is not None:
+        indexes.audit_shares.setdefault(role_of(new.by), {})[new.number] = None
+    elif old is not None:
+        del indexes.audit_shares[role_of(old.by)][old.number]

@@ -14,6 +14,10 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import KeyRecord, LockRecord
 from ringraft.state.queue.tables import QueueTables
 
+FLEET_LOCK = "ringraft-fleet"
+"""The lock of ``ringraft fleet``. Only admins may take it, and no number of other locks keeps them from it."""
+RESERVED_SINCE = 10
+
 
 @decides(ops.LockRequest)
 def request(tables: QueueTables, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
@@ -24,7 +28,8 @@ def request(tables: QueueTables, op: ops.LockRequest, at: EntryContext) -> Decis
     if held is not None:
         return _replay_by_lease_id(tables, held, op, at)
     limit = tables.limits.locks_max
-    if len(tables.locks) >= limit:
+    is_reserved = op.name == FLEET_LOCK and tables.version >= RESERVED_SINCE
+    if len(tables.locks) >= limit and not is_reserved:
         return Rejected(
             "queue_full", f"the limit of {limit} locks (locks_max) is reached: wait until some are released"
         )

@@ -166,6 +166,8 @@ class Indexes:
         """The key of a variant or an experiment -> the numbers of its generations, in rising order."""
         self.model_generations: dict[tuple[str, bytes], list[int]] = {}
         """(key, model) -> the generations that have this model, in rising order."""
+        self.audit_shares: dict[str, dict[int, None]] = {}
+        """role -> the numbers of its audit entries, in rising order."""
         self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 

@@ -45,11 +45,11 @@ def differences(tables: TrainingTables, loop: LoopRecord, new: Mapping[str, Any]
 def with_settings(
     tables: TrainingTables, loop: LoopRecord, found: Sequence[Difference], by: str, at: EntryContext
 ) -> Records:
-    """Record a ``loop set``, also in the audit trail."""
+    """Record a ``loop set``."""
     if not found:
         return {}
     records = _recorded(tables, [loop.key], RunChange(at.wall_ms, by, loop.loop_id, msgpack.packb(found)))
-    return records | audit.with_unprivileged(tables, by, "POST /loop/set", f"{loop.loop_id}: {text_of(found)}", at)
+    return records | audit.with_loop_set(tables, by, f"{loop.loop_id}: {text_of(found)}", at)
 
 
 def with_new_loop(tables: TrainingTables, loop: LoopRecord, at: EntryContext) -> Records:

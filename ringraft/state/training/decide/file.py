@@ -61,6 +61,11 @@ def unpin(tables: TrainingTables, op: ops.UnpinFile, at: EntryContext) -> Decisi
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
+def is_kept_for_a_run(tables: TrainingTables, sha256: bytes) -> bool:
+    """Whether the file is among the earlier models and states that an unpin drops."""
+    return bool(_without_model(tables, sha256))
+
+
 def _without_model(tables: TrainingTables, model: bytes) -> dict[RecordId, Any]:
     records = without_former(tables, model) | without_kept_state(tables, model)
     for key, one in tables.lineages.items() if tables.version >= FORMER_SINCE else ():

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ringraft.state.model import Done, Rejected
+from ringraft.state.cluster.decide import audit
+from ringraft.state.model import AuditNote, Done, Rejected
 from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import PAUSED
@@ -81,6 +82,10 @@ def recover_loop(tables: TrainingTables, op: ops.RecoverLoop, at: EntryContext) 
     choice.stop_playing(lambda item, model: op.exclusion is not None)
     decision = loop.answer("recovered", generation=op.rollback.to, restored=op.restored)
     decision.items, decision.events = choice.items, choice.events
+    if op.recovery is not None and tables.version >= audit.SHARES_SINCE:
+        # No request has made this command, so nothing else records it.
+        note = AuditNote(op.rollback.by, "loop recover", detail=f"back to generation {op.rollback.to}")
+        decision.records = {**decision.records, **audit.with_note(tables, note, {"id": op.loop_id}, at)}
     decision.then = [_up_to_now(tables, part) if isinstance(part, ops.ExcludeGames) else part for part in parts]
     return decision
 

@@ -1,0 +1,70 @@
+"""The effects of a new item. They are the same in an add, a batch, a schedule, a campaign and a follow-up."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from ringraft.api.server import game_catalog
+from ringraft.auth import effects
+from ringraft.auth.effects import Effect
+from ringraft.state.model import RUN_TYPE, NewItem
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import key_of
+from ringraft.state.training.decide.promotion import PLAN_TYPE
+from ringraft.state.training.games import STAGE_TYPES, TRAINING
+from ringraft.training.ratings.results import RECORDED
+
+TELLING_TYPES: Final = frozenset({RUN_TYPE, PLAN_TYPE, RECORDED, *STAGE_TYPES})
+"""An item of any other type is routine, whatever its config says."""
+MEASURING_PLANNERS: Final = ("cmaes", "gauntlet", "tournament")
+"""These promote nothing, unless a gauntlet has ``promote``. Any other planner may."""
+SHOWN_SETTINGS: Final = ("planner", "candidate", "model", "promote", "gate", "judge", "on_collapse", "budget")
+
+
+class Act(NamedTuple):
+    """An effect of one command."""
+
+    effect: Effect
+    detail: str = ""
+    """What it applies to, for the audit log."""
+
+
+def acts_of_item(tables: Tables, new: NewItem) -> Iterator[Act]:
+    """Yield the effects of adding an item, beyond those of any item."""
+    if new.work_type not in TELLING_TYPES:
+        return
+    config = unpacked_map(new.config)
+    if new.work_type == RUN_TYPE:
+        yield Act(effects.RUN_COMMAND, _text(config.get("command")))
+        return
+    if new.work_type == RECORDED:
+        yield Act(effects.RECORD_RESULT, _text(config))
+        return
+    if new.work_type == TRAINING or (new.work_type == PLAN_TYPE and _may_promote(config)):
+        if new.class_key:
+            yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
+    if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
+        yield from acts_of_safeguards(tables, config)
+
+
+def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[Act]:
+    """Yield the effect of a loop's ``on_collapse``. A developer has chosen the game's default."""
+    if settings.get("on_collapse") != "rollback":
+        return
+    if game_catalog.of_config(tables, settings).loop_defaults.get("on_collapse") != "rollback":
+        yield Act(effects.ARM_ROLLBACK)
+
+
+def shown_settings(config: Mapping[str, Any]) -> str:
+    return _text({name: config[name] for name in SHOWN_SETTINGS if name in config})
+
+
+def _may_promote(config: Mapping[str, Any]) -> bool:
+    return config.get("planner") not in MEASURING_PLANNERS or bool(config.get("promote"))
+
+
+def _text(value: Any) -> str:
+    return json.dumps(value, default=repr)
