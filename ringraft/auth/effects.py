@@ -83,6 +83,11 @@ IMPORT_MODEL: Final = Effect(
     "import a model or a trainer's state, which workers load",
     undo="`model rollback`",
 )  # fmt: skip
+IMPORT_RESERVED_MODEL: Final = Effect(
+    "import_reserved_model", Area.CODE, Role.DEVELOPER,
+    "import a model or a trainer's state, or name a model that no run has, while auth.reserve_model_imports is set",
+    undo="`model rollback`", is_for_workers_too=True,
+)  # fmt: skip
 
 TRAIN: Final = Effect(
     "train", Area.RUN, Role.SUBMITTER,

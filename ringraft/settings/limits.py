@@ -17,6 +17,7 @@ _RENAMED: Final = {
     "queue.backoff_base_s": "backoff_base_ms",
     "queue.backoff_cap_s": "backoff_cap_ms",
     "queue.quarantine_fast_s": "quarantine_fast_ms",
+    "auth.reserve_model_imports": "reserves_model_imports",
     "campaign.campaigns_max": "campaigns_max",
     "campaign.item_s": "campaign_item_ms",
     "campaign.first_units": "campaign_first_units",

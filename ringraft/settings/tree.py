@@ -170,6 +170,7 @@ class AuthSettings:
     join_token: Secret | None
     insecure_transport: bool
     approved_bundles_dir: Path | None
+    reserve_model_imports: bool
     token: Secret | None
     """The content of ``token_file``, or the token of a worker that has enrolled. This is not a setting."""
 

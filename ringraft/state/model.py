@@ -403,6 +403,8 @@ class Limits(Stored):
     archive_fold_earlier_after_ms: Annotated[int, Since(8)] = 0
     archive_retention_ms: Annotated[int, Since(8)] = 0
     archive_bytes_max: Annotated[int, Since(8)] = 8 << 30
+    reserves_model_imports: Annotated[int, Since(10)] = 0
+    """1 if only developers may bring in models. The API reads it, and no decider."""
 
 
 @record

@@ -497,6 +497,7 @@ class FakeCluster:
             node.archive.read, node.archive.snapshot = node.real_archive.read, node.real_archive.snapshot
             node.archive.read_present = node.real_archive.read_present
             node.archive.wait_whole = node.real_archive.wait_whole
+            node.archive.write = node.real_archive.write
             node.archive.plans = node.real_archive.plans
             node.usage = Usage(
                 node.real_archive,

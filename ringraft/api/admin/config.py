@@ -12,7 +12,7 @@ from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import Checker, Choice, Fault, Field, Object
+from ringraft.base.schema import Boolean, Checker, Choice, Fault, Field, Object, Schema
 from ringraft.responses.admin import Config, ConfigChanged, Setting
 from ringraft.settings.convert import number_schema, setting_types
 from ringraft.settings.limits import LIMIT_OF, to_limit, to_setting
@@ -28,15 +28,21 @@ RETRY_S = 0.05
 """The pause before retrying a change that conflicted with another one."""
 
 
+def _is_switch(key: str) -> bool:
+    """The log stores a switch as 0 or 1."""
+    return setting_types()[key] is bool
+
+
+def _schema_of(key: str) -> Schema:
+    return Boolean() if _is_switch(key) else number_schema(*get_args(setting_types()[key]))
+
+
 CHANGE = Object(
     {
         MODE: Field(Choice(MODES), "The consensus mode."),
         MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "The failure detection mode."),
         # Whether a limit is valid depends on the other current limits.
-        **{
-            key: Field(number_schema(*get_args(setting_types()[key])), "See config/defaults.yaml.", refers=True)
-            for key in LIMIT_OF
-        },
+        **{key: Field(_schema_of(key), "See config/defaults.yaml.", refers=True) for key in LIMIT_OF},
     }
 )
 FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "maxProperties": 1})
@@ -57,6 +63,7 @@ async def config(call: Call) -> Config:
         logged: dict[str, Any] = {name: _mode(call, name) for name in (MODE, MEMBERSHIP) if _mode(call, name)}
         if machine.is_configured:
             logged |= {key: to_setting(machine.limits, key) for key in LIMIT_OF}
+            logged |= {key: bool(logged[key]) for key in LIMIT_OF if _is_switch(key)}
         for name, value in logged.items():
             found[name] |= {"value": value, "origin": "log"}
     return {"node_id": call.service.node_id, "settings": found}

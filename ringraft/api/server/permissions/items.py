@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -21,7 +22,10 @@ TELLING_TYPES: Final = frozenset({RUN_TYPE, PLAN_TYPE, RECORDED, *STAGE_TYPES})
 """An item of any other type is routine, whatever its config says."""
 MEASURING_PLANNERS: Final = ("cmaes", "gauntlet", "tournament")
 """These promote nothing, unless a gauntlet has ``promote``. Any other planner may."""
+NOT_MODELS: Final = ("files", "params", "requirements", "stage_requirements")
+"""The fields of a config in which ringraft takes no SHA-256 for a model."""
 SHOWN_SETTINGS: Final = ("planner", "candidate", "model", "promote", "gate", "judge", "on_collapse", "budget")
+_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
 class Act(NamedTuple):
@@ -48,6 +52,7 @@ def acts_of_item(tables: Tables, new: NewItem) -> Iterator[Act]:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
     if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
         yield from acts_of_safeguards(tables, config)
+    yield from acts_of_models(tables, config)
 
 
 def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[Act]:
@@ -58,12 +63,39 @@ def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[
         yield Act(effects.ARM_ROLLBACK)
 
 
+def acts_of_models(tables: Tables, config: Mapping[str, Any]) -> Iterator[Act]:
+    """Where imports are reserved, an uploaded file must not reach workers as the model of an item either."""
+    if not tables.limits.reserves_model_imports:
+        return
+    named = _hashes({name: value for name, value in config.items() if name not in NOT_MODELS})
+    for model in dict.fromkeys(named):
+        if not _is_of_a_run(tables, bytes.fromhex(model)):
+            yield Act(effects.IMPORT_RESERVED_MODEL, f"the model {model}")
+
+
 def shown_settings(config: Mapping[str, Any]) -> str:
     return _text({name: config[name] for name in SHOWN_SETTINGS if name in config})
 
 
 def _may_promote(config: Mapping[str, Any]) -> bool:
     return config.get("planner") not in MEASURING_PLANNERS or bool(config.get("promote"))
+
+
+def _hashes(value: Any) -> Iterator[str]:
+    """Search at any depth, because a step that is added by hand can name a model in its progress too."""
+    if isinstance(value, str):
+        yield from _SHA256.findall(value)
+    elif isinstance(value, Mapping):
+        yield from _hashes([*value, *value.values()])
+    elif isinstance(value, list):
+        for part in value:
+            yield from _hashes(part)
+
+
+def _is_of_a_run(tables: Tables, model: bytes) -> bool:
+    if any((key, model) in tables.indexes.model_generations for key in tables.indexes.generations):
+        return True
+    return any(model == record.model or model in record.former for record in tables.configs.values())
 
 
 def _text(value: Any) -> str:

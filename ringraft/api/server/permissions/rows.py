@@ -10,6 +10,7 @@ from ringraft.api.server.permissions.items import (
     TELLING_TYPES,
     Act,
     acts_of_item,
+    acts_of_models,
     acts_of_safeguards,
     shown_settings,
 )
@@ -87,6 +88,7 @@ def _start_loop(tables: Tables, op: ops.StartLoop) -> Iterator[Act]:
     settings = unpacked_map(op.settings)
     yield Act(effects.TRAIN, f"endless loop of {key_of(op.order.play)} {shown_settings(settings)}")
     yield from acts_of_safeguards(tables, settings)
+    yield from acts_of_models(tables, settings)
 
 
 def _change_loop(tables: Tables, op: ops.ChangeLoop) -> Iterator[Act]:
@@ -108,7 +110,8 @@ def _import(tables: Tables, op: ops.ImportGames) -> Iterator[Act]:
         detail = f"{len(op.models)} models and {len(op.state)} files of a state into {key}"
         if op.best:
             detail += f", and {op.best.hex()} replaces {best_of(tables, key) or 'no model'} as the best"
-        yield Act(effects.IMPORT_MODEL, detail)
+        is_reserved = tables.limits.reserves_model_imports
+        yield Act(effects.IMPORT_RESERVED_MODEL if is_reserved else effects.IMPORT_MODEL, detail)
     if op.items or op.window:
         yield Act(effects.IMPORT_GAMES, f"{len(op.items)} items of games into {key}")
 
@@ -245,5 +248,6 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.StopLoop: effects.INTERNAL,
     ops.TakeStep: effects.INTERNAL,
     ops.Tick: effects.INTERNAL,
+    ops.TimeOut: effects.INTERNAL,
     ops.Unarchive: effects.INTERNAL,
 }

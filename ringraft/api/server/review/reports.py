@@ -11,6 +11,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from ringraft.api.server import strictjson, unarchive
+from ringraft.api.server.permissions import gate
 from ringraft.api.server.quota import FOLLOW_UPS
 from ringraft.api.server.review import counts, follow_ups
 from ringraft.api.server.review.steps import Steps, is_computed_here
@@ -23,7 +24,7 @@ from ringraft.base.timeslice import yield_to_others
 from ringraft.consensus.base import NotLeader
 from ringraft.consensus.base import Role as RaftRole
 from ringraft.state.commands import Complete, CompleteBatch, Fail
-from ringraft.state.model import Command, Done, Outcome, Rejected
+from ringraft.state.model import AuditNote, Command, Done, Outcome, Rejected
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.item import check_token
 from ringraft.state.records import Item
@@ -80,19 +81,29 @@ class Review:
                 reviewed.append(Rejected(problem.code, problem.detail, errors))
             if number % BATCH_STEP == 0:
                 await yield_to_others()
-        return await self._propose(command, reviewed, max(0.01, end_s - loop.time()))
+        return await self._propose(principal, command, reviewed, max(0.01, end_s - loop.time()))
 
     def _needs_newest_state(self, op: Complete | Fail) -> bool:
         """A new leader may not have applied the grant yet, or the last promotion."""
         item = self._tables.item(op.work_id)
         return item is None or item.grant is None or item.grant.token != op.token or is_computed_here(item.spec.new)
 
-    async def _propose(self, command: Command, reviewed: list[Complete | Fail | Rejected], left_s: float) -> Outcome:
+    def _permitted(self, principal: Principal, op: Complete | CompleteBatch | Fail, report: Command) -> Command:
+        """The review may have changed what the report brings about, so it passes the gate again."""
+        note = report.audit or AuditNote("", "a step that the leader has computed", node_id=self._service.node_id)
+        command = Command(op, report.key)
+        return gate.permit(
+            self._tables, principal, command, action=note.action, node_id=note.node_id, request_id=note.request_id
+        )
+
+    async def _propose(
+        self, principal: Principal, command: Command, reviewed: list[Complete | Fail | Rejected], left_s: float
+    ) -> Outcome:
         node, op = self._service.node, command.op
         if not isinstance(op, CompleteBatch):
             if isinstance(one := reviewed[0], Rejected):
                 return one
-            outcome = await unarchive.submit(node, Command(one, command.key), left_s)
+            outcome = await unarchive.submit(node, self._permitted(principal, one, command), left_s)
             if isinstance(outcome, Done) and type(one) is not type(op):
                 message = f"{op.work_id} is COMPLETED, because the leader has computed this step"
                 return Rejected("already_final", message, members={"state": "COMPLETED"})
@@ -105,7 +116,7 @@ class Review:
         passed = tuple(one for one in reviewed if isinstance(one, Complete))
         outcome = Done({"items": []})
         if passed:
-            outcome = await unarchive.submit(node, Command(CompleteBatch(passed), command.key), left_s)
+            outcome = await unarchive.submit(node, self._permitted(principal, CompleteBatch(passed), command), left_s)
         if isinstance(outcome, Rejected):
             return outcome
         answers = iter(outcome.value["items"])

@@ -15,7 +15,13 @@ LIMIT_MAX = 1 << 50
 """Upper bound of every limit, so that sums of a few stay below 2**53."""
 
 ZERO_DISABLES = frozenset(
-    {"archive_fold_after_ms", "archive_fold_earlier_after_ms", "archive_retention_ms", "preempt_margin"}
+    {
+        "archive_fold_after_ms",
+        "archive_fold_earlier_after_ms",
+        "archive_retention_ms",
+        "preempt_margin",
+        "reserves_model_imports",
+    }
 )
 """Limits for which 0 means disabled."""
 
