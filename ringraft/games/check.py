@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from ringraft.base import bundle
 from ringraft.base.endings import AttemptFailure
@@ -23,10 +23,10 @@ from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import manifest, stage, unread, viewer
 from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
-from ringraft.games.results import COUNTS
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats
+from ringraft.state.training.match_counts import COUNTS
 from ringraft.state.training.results import is_viewer_file
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
@@ -62,6 +62,10 @@ GROWTH_MAX, LOAD_GAMES_MAX = 8, 10_000
 OWN_PYTHON: Final = (
     ". The check finds Python on this terminal's PATH: activate the workers' environment here, "
     "or install the package in setup"
+)
+UNEVEN: Final = (
+    "so every gate and rating would be wrong; give the candidate one seat, each in turn, and the opponent all other "
+    'seats, and report first places that not all seats share as "shared"'
 )
 _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
@@ -101,6 +105,17 @@ class Report:
         return all(step.state != "failed" for step in self.steps)
 
 
+class Seating(NamedTuple):
+    """What an agent's games against itself have shown."""
+
+    summary: str
+    is_uneven: bool
+
+
+Play = Callable[[int, int], Mapping[str, Any] | None]
+"""Plays an item, given its first game and its number of games. Returns its result, or None if it failed."""
+
+
 @dataclass(frozen=True, slots=True)
 class Options:
     """The options of ``ringraft game check``."""
@@ -116,6 +131,8 @@ class Options:
     full_load: Sequence[tuple[str, ...]] = ()
     full_load_s: float = 0.0
     """To measure self-play: the GPUs of each program that plays at the same time, and for about how long."""
+    check_seats: Callable[[Play, int, int], Seating | None] | None = None
+    """``training.ratings.seating.check_seats``, for a check that also plays an agent against itself."""
     boards: Sequence[str] = ()
     """The boards to check. Empty means all."""
 
@@ -224,7 +241,7 @@ class _Match:
     def varies(self, players: int) -> bool:
         """Return True if the candidate's seat alone cannot explain the outcomes, so that they vary between games."""
         per_seat, rest = divmod(sum(self.counts), players)
-        return not rest and any(count % per_seat for count in self.counts)
+        return bool(per_seat) and not rest and any(count % per_seat for count in self.counts)
 
 
 class _Trial:
@@ -289,6 +306,8 @@ class _Trial:
                 self._train(f"train from a {kept[0]}", {"files": files + more, "model": model})
         if "match" in stages:
             self._matches(model or agents[-1])
+            if self._report.ok:
+                self._check_seats(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
         if self._options.full_load and self._report.ok and is_first:
@@ -389,6 +408,28 @@ class _Trial:
             self._report.warnings.append(
                 f"{sign}, so every item of a match may play the same games; choose the openings by {{seed}}"
             )
+
+    def _check_seats(self, agent: str) -> None:
+        """Warn if ``agent`` does not score evenly against itself. With ``{agents}``, ringraft assigns the seats."""
+        if self._options.check_seats is None or "agents" in self._game.stages["match"].placeholders:
+            return
+        name, started = "match against itself", time.monotonic()
+
+        def play(first_game: int, games: int) -> Mapping[str, Any] | None:
+            # The seed follows from the first game, so that a check's outcome can be repeated.
+            config = {"candidate": agent, "opponent": agent, "seed": 0, "first_game": first_game, "num_games": games}
+            result = self._run(name, "evaluation", config)
+            step = self._report.steps.pop()
+            if result is None:
+                self._report.warnings.append(f"{step.name} failed, so the seats are unchecked: {step.detail}")
+            return result
+
+        seating = self._options.check_seats(play, self._players, self._options.num_games)
+        if seating is None:
+            return
+        self._report.steps.append(Step(self._named(name), "ok", seating.summary, round(time.monotonic() - started, 2)))
+        if seating.is_uneven:
+            self._report.warnings.append(f"{self._named(name)}: {seating.summary}, {UNEVEN}")
 
     def _sign_of_fixed_games(self, match: _Match, constant: list[str]) -> str | None:
         """Repeat ``match`` with other seeds, and describe the evidence that it plays the same games, if there is any.
@@ -590,6 +631,8 @@ def _summary(work_type: str, result: Mapping[str, Any]) -> str:
         return "no model: too little new data"
     if work_type == "training" and "model_files" in result:
         return f"the model is a directory of {result['model_files']} files, stored as {result['model_name']}"
+    if work_type == "evaluation" and result["errors"]:
+        return "{wins} won, {draws} drawn, {losses} lost, {errors} void".format_map(result)
     return {
         "selfplay": "{games} games",
         "training": "the model is {model_name}",

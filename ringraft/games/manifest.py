@@ -62,13 +62,13 @@ _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "num_games", *_EVERYWHERE),
     "train": ("model", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
-    "match": ("candidate", "opponent", "agents", "num_games", *_EVERYWHERE),
+    "match": ("candidate", "opponent", "agents", "num_games", "first_game", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
 }
 """The stages, and the placeholders that each has besides ``params.NAME``."""
 LISTS: Final = ("files", "agents")
 """Placeholders that become several arguments."""
-PER_ITEM: Final = ("seed", "out", *WINDOW, *TOTALS, "weights")
+PER_ITEM: Final = ("seed", "first_game", "out", *WINDOW, *TOTALS, "weights")
 """Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
 
 _AGENT: Final = String(AGENT_CHARS_MAX, 1, r"^(?![0-9a-fA-F]{64}\Z)[A-Za-z0-9][A-Za-z0-9._-]*$", "an agent's name")
@@ -283,6 +283,12 @@ class Manifest:
         board = self.boards[name]
         spelled_params = {**self.spelled_params, **board.spelled_params}
         return replace(self, board=name, params={**self.params, **board.params}, spelled_params=spelled_params)
+
+    @property
+    def has_first_game(self) -> bool:
+        """Whether its match command names ``{first_game}``, which workers of release 0.5 refuse."""
+        command = self.stages["match"].command if "match" in self.stages else ()
+        return any("first_game" in commands.placeholders(argument) for argument in command)
 
     @property
     def has_state(self) -> bool:

@@ -23,6 +23,7 @@ from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
 from ringraft.games import repeats
+from ringraft.state.training.match_counts import COUNTS, read_shared
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.files.scratch import remove_tree
@@ -34,10 +35,9 @@ from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult
 GAMES_MAX: Final = 1_000_000_000
 """Maximum games in one result. The ratings have the same limit."""
 NAMES_SHOWN: Final = 5
-COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files", "window_share",
+    *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files", "window_share",
     UNREAD_INPUTS,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
@@ -141,10 +141,11 @@ class Run:
         packing.rename(archive)
         return {"model": _sha256(archive), "model_name": archive.name, "model_files": files}
 
-    def counts(self, num_games: int | None) -> dict[str, Any]:
+    def counts(self, num_games: int | None, players: int) -> dict[str, Any]:
         """Validate a match run, and return its result with ``wins``, ``draws``, ``losses`` and ``games``.
 
-        The counts must add up to ``num_games`` unless that is None. Few ``distinct`` games add a ``warning``.
+        With the ``void`` games, the counts must add up to ``num_games`` unless that is None. Few ``distinct`` games
+        add a ``warning``. So does an optional key that cannot be used, which an older program may mean otherwise.
         """
         expected = 'the candidate\'s games as whole numbers, such as {"wins": 3, "draws": 0, "losses": 1}'
         result = self._required(COUNTS, expected)
@@ -154,14 +155,31 @@ class Run:
                 raise self._wrong(f"reported {key} = {shown(result[key])}", expected)
             counts[key] = count
         games = sum(counts.values())
-        if games == 0 or num_games not in (None, games):
+        void = 0 if games == num_games else _count(result.get("void")) or 0
+        if games + void == 0 or num_games not in (None, games + void):
             wanted = "at least 1" if num_games is None else f"{{num_games}}, which is {num_games}"
-            raise self._wrong(f"reported {json.dumps(counts)}, which is {games} games", f"them to add up to {wanted}")
+            reported = json.dumps(counts | ({"void": result["void"]} if "void" in result else {}))
+            raise self._wrong(
+                f"reported {reported}, which is {games + void} games",
+                f'them to add up to {wanted}; count games without a result as "void"',
+            )
         distinct = repeats.distinct_of(result, games)
         warning = repeats.warning(games, distinct)
         if distinct is None and result.get("distinct") is not None:
             warning = f"distinct = {shown(result['distinct'])} is ignored; report a whole number from 1 to {games}"
-        return ({"warning": warning} if warning else {}) | result | counts | {"games": games}
+        if read_shared(result.get("shared"), counts["draws"], players) is None:
+            warning = (
+                f"shared = {shown(result['shared'])} is ignored; report how many of the draws were shared by "
+                f'2 to {players} seats, such as {{"2": 1}}'
+            )
+        if not void and result.get("void"):
+            warning = f"void = {shown(result['void'])} is ignored; report the games that are in no other count"
+        return ({"warning": warning} if warning else {}) | result | counts | {"games": games, "errors": void}
+
+    def is_void(self) -> bool:
+        """Return whether a run of one game reports that this has no result."""
+        result = self.optional()
+        return result.get("points") is None and result.get("void") == 1
 
     def points(self, seats: int) -> dict[str, Any]:
         """Validate one game's ``points``, and normalise them: the best seat gets 1, and tied seats share it."""

@@ -21,8 +21,9 @@ from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
 from ringraft.games import command, manifest, unread
 from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
-from ringraft.games.results import COUNTS, Run, stored, winners_share
+from ringraft.games.results import Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
+from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE
@@ -31,11 +32,11 @@ from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Note, Steps
 from ringraft.worker.process.fork_server import RESULT_FILE
-from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError, FileMissing, Task
+from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError, FileMissing, Task, WrongResult
 
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
-NUMERIC: Final = ("num_games", "seed", "weights", *TOTALS)
+NUMERIC: Final = ("num_games", "first_game", "seed", "weights", *TOTALS)
 """Placeholders that a warm command receives as numbers."""
 MISSING_SHOWN: Final = 100
 COMMAND_BYTES: Final = 128 << 10
@@ -44,6 +45,7 @@ ARGUMENTS_BYTES_MAX: Final = 4 << 20
 """Linux accepts at most 6 MiB, whatever limit it reports."""
 MODELS_MAX: Final = 16
 """Maximum number of models that keep their path for a warm command. A game of eight players needs eight at once."""
+VOID_MATCH: Final = "match reported its game as void; a tournament needs a result for each game"
 
 Result = Steps[dict[str, Any]]
 _parse: Final = functools.lru_cache(maxsize=64)(manifest.parse)
@@ -137,6 +139,13 @@ class _Item:
         return int(self.config.get("num_games", DEFAULT_GAMES.get(self.task.work_type, 1)))
 
     @property
+    def first_game(self) -> int:
+        """The number of the item's first game in its match. In a tournament, each game begins a rotation."""
+        if self.task.work_type == "tournament":
+            return int(self.config.get("match", 0)) * self.players
+        return int(self.config.get("first_game", 0))
+
+    @property
     def seed(self) -> int:
         """The command's seed. The items of a match or tournament share one config seed, so each derives its own."""
         seed: int | None = self.config.get("seed")
@@ -212,14 +221,16 @@ class _Item:
 
     def match(self, candidate: str, opponent: str, games: int) -> Result:
         """Run a match command that takes a candidate and an opponent, and assigns their seats itself."""
-        run = yield from self.call({"candidate": candidate, "opponent": opponent, "num_games": str(games)})
-        return run.counts(games if "num_games" in self.stage.placeholders else None)
+        numbers = {"num_games": str(games), "first_game": str(self.first_game)}
+        run = yield from self.call({"candidate": candidate, "opponent": opponent, **numbers})
+        return run.counts(games if "num_games" in self.stage.placeholders else None, self.players)
 
-    def game_of(self, seats: Sequence[str], own_seat: int, seed: int, out: Path | None = None) -> Result:
-        """Play one game with a match command that takes the agents of all seats as ``{agents}``."""
+    def game_of(self, seats: Sequence[str], number: int, out: Path | None = None) -> Steps[Run]:
+        """Play the game with this number, with a match command that takes the agents of all seats as ``{agents}``."""
+        own_seat, seed = number % self.players, (self.seed + number - self.first_game) % SEED_LIMIT
         pair = {"candidate": seats[own_seat], "opponent": seats[own_seat - 1]}
-        run = yield from self.call({"agents": seats, "num_games": "1", "seed": str(seed), **pair}, out)
-        return run.points(len(seats))
+        numbers = {"num_games": "1", "first_game": str(number), "seed": str(seed)}
+        return (yield from self.call({"agents": seats, **numbers, **pair}, out))
 
 
 def _selfplay(item: _Item) -> Result:
@@ -297,25 +308,29 @@ def _evaluation(item: _Item) -> Result:
         result = yield from _rotate_seats(item, candidate, opponent)
     else:
         result = yield from item.match(candidate, opponent, item.num_games)
-    return result | names | {"errors": 0}
+    return result | names
 
 
 def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
-    """Play one game at a time, with the opponent in all other seats. A shared first place is a draw."""
-    counts, first = dict.fromkeys(COUNTS, 0), item.config.get("first_game", 0)
+    """Play one game at a time, with the opponent in all other seats."""
+    shares: list[float | None] = []
     result: dict[str, Any] = {}
-    for number in range(first, first + item.num_games):
+    for number in range(item.first_game, item.first_game + item.num_games):
         own_seat = number % item.players
         seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
         out = item.task.output_dir / f"game-{number}"  # So that games do not overwrite each other's files.
         out.mkdir()
-        result = yield from item.game_of(seats, own_seat, (item.seed + number - first) % SEED_LIMIT, out)
-        share = result.pop("points")[own_seat]
-        counts["wins" if share == 1 else "draws" if share else "losses"] += 1
+        run = yield from item.game_of(seats, number, out)
+        if run.is_void():
+            shares.append(None)
+        else:
+            result = run.points(item.players)
+            shares.append(result.pop("points")[own_seat])
         with contextlib.suppress(OSError):
             out.rmdir()
-        item.task.progress({"games": number - first + 1, "of": item.num_games})
-    return result | counts | {"games": item.num_games}
+        item.task.progress({"games": len(shares), "of": item.num_games})
+    others = {key: value for key, value in result.items() if key not in ("shared", "void")}
+    return others | count_places(shares, item.players) | {"errors": shares.count(None)}
 
 
 def _tournament(item: _Item) -> Result:
@@ -324,9 +339,14 @@ def _tournament(item: _Item) -> Result:
         raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
     seats = [item.player(name) for name in names]
     if "agents" in item.stage.placeholders:
-        result = yield from item.game_of(seats, 0, item.seed)
+        run = yield from item.game_of(seats, item.first_game)
+        if run.is_void():
+            raise WrongResult(VOID_MATCH)
+        result = run.points(item.players)
     elif len(seats) == 2:
         result = yield from item.match(seats[0], seats[1], 1)
+        if not result["games"]:
+            raise WrongResult(VOID_MATCH)
         result["points"] = winners_share([result["wins"], result["losses"]])
     else:
         raise ArgumentError(f"a tournament of {len(seats)} players needs {{agents}} in match.command of {FILE_NAME}")

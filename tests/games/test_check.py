@@ -30,7 +30,8 @@ def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     steps = {step["name"]: step for step in report["steps"]}
     assert list(steps) == [
         "game.yaml", "bundle", "selfplay", "train", "selfplay with a model", "train from a model",
-        "match against random", "match against greedy", "match against perfect", "match of one game", "tune",
+        "match against random", "match against greedy", "match against perfect", "match of one game",
+        "match against itself", "tune",
     ]  # fmt: skip
     assert {step["state"] for step in steps.values()} == {"ok"}
     assert steps["selfplay"]["result"]["games"] == 6 and steps["train"]["result"]["solved_piles"] <= 4
@@ -127,8 +128,10 @@ def test_check_warns_of_a_match_that_repeats_its_games(cli, tmp_path, script, se
     assert report["ok"] and [step["name"] for step in report["steps"][2:]] == [
         "match against random",
         "match of one game",
+        "match against itself",
     ]
-    assert [words in warning for warning in report["warnings"]] == ([True] if words else [])
+    warnings = [warning for warning in report["warnings"] if not warning.startswith("match against itself")]
+    assert [words in warning for warning in warnings] == ([True] if words else [])
 
 
 def test_a_warm_stage_without_files_passes_the_check(cli, tmp_path):

@@ -87,6 +87,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
       ringraft game check ./nim --games 2
     """
     from ringraft.games import check as checking
+    from ringraft.training.ratings.seating import check_seats
 
     require_path(directory, kind="directory", code=ExitCode.ERROR)
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
@@ -100,6 +101,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
         num_games,
         checked_params(directory, pairs),
         boards=checked_boards(directory, boards),
+        check_seats=check_seats,
     )
     report = checking.check(directory, options)
 
