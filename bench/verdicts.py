@@ -2,6 +2,7 @@
 
     python -m bench.verdicts                       every case at 10, 50 and 200 generations; about 6 minutes
     python -m bench.verdicts --generations 20 --runs 50 --only loop
+    python -m bench.verdicts --tables --generations 20     2, 3 and 4 players, with unequal seats, ties and void games
 
 Only the games are simulated. A trained model has the strength of the model that it started from, plus the case's gain.
 The verdict is read after every generation up to the 20th and then after every 50th, as a user would look at it.
@@ -22,13 +23,15 @@ from typing import Any, Final
 from rich.console import Console
 from rich.progress import track
 
+from ringraft.games.arguments import GAMES_PER_ITEM
+from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import evaluation_config, with_replaced
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.fit import rate_pool
 from ringraft.training.ratings.pool import Pool
-from ringraft.training.ratings.statistics import expected_score
+from ringraft.training.ratings.statistics import ELO_SCALE, expected_score
 from ringraft.training.ratings.verdict import Verdict, verdict
 from ringraft.training.stages.results import result_of
 
@@ -40,6 +43,41 @@ SELFPLAY_GAMES: Final = 200
 EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 50
 RUNS: Final = {10: 200, 50: 100, 200: 40}
 CURVES: Final = ("none", "steady", "stops")
+FIRST_SEAT_ELO: Final = 100.0
+"""At a table, the first seat has this advantage over the last, and the others lie evenly between."""
+TIE_CHANCE: Final = 0.3
+"""The chance that a game draws two winners, who share the first place if they differ."""
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A game that is played seat by seat. Its program begins every item with the candidate in the first seat."""
+
+    players: int
+    void: float = 0.0
+    """The share of all games that are void."""
+    void_losses: float = 0.0
+    """The share of the candidate's lost games that are void, as if it crashed in bad positions."""
+    alternates: bool = False
+    """The wrong seating, in which the candidate has every other seat."""
+
+    def play(self, rng: random.Random, lead: float, number: int) -> float | None:
+        """Return the candidate's share of the first place, or None for a void game."""
+        seats = range(self.players)
+        own = seats[number % 2 :: 2] if self.alternates else [number % self.players]
+        elos = [lead * (seat in own) - FIRST_SEAT_ELO * seat / (self.players - 1) for seat in seats]
+        weights = [10 ** (elo / ELO_SCALE) for elo in elos]
+        winners = set(rng.choices(seats, weights, k=2 if rng.random() < TIE_CHANCE else 1))
+        share = len(winners.intersection(own)) / len(winners)
+        return None if rng.random() < self.void + (0 if share else self.void_losses) else share
+
+
+TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
+    "no void": {},
+    "2% void": {"void": 0.02},
+    "10% of losses void": {"void_losses": 0.1},
+    "wrong seats": {"alternates": True},
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +92,7 @@ class Case:
     """The share of draws between equal models."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """More fields for the loop, or for the campaign's ``judge``."""
+    table: Table | None = None
 
     def gain(self, generation: int) -> float:
         gains = self.curve == "steady" or (self.curve == "stops" and generation <= self.generations // 2)
@@ -73,13 +112,19 @@ class Run:
         self.facts: dict[str, Any] = {}
         """What else the cluster tells the planners."""
         self.games = self.rating_games = 0
+        self.game = GAME
+        if case.table is not None:
+            self.game = GAME | {"num_players": case.table.players}
+            self.facts["match_program"] = {"program_seats": True}
 
     def generations(self) -> Iterator[int]:
         """Run the case, and yield the number of judged models whenever it has grown."""
         case, options = self.case, {"gate": self.case.gate, "games_per_item": SELFPLAY_GAMES, **self.case.options}
+        if case.table is not None:
+            options["games_per_item"] = GAMES_PER_ITEM
         if case.planner == "loop":
             fields = {"planner": "loop", "generations": case.generations}
-            for step in self._follow(plan_item("loop", "loop", GAME | fields | options)):
+            for step in self._follow(plan_item("loop", "loop", self.game | fields | options)):
                 if step.get("step") == "judge" and step["generation"]:
                     yield step["generation"]
             yield case.generations
@@ -87,8 +132,8 @@ class Run:
         for generation in range(1, case.generations + 1):
             self.games += SELFPLAY_GAMES
             model = bytes.fromhex(self._train(self.best))
-            config = evaluation_config(GAME | {"judge": options}, model, is_of_campaign=True) or {}
-            list(self._follow(plan_item(f"w{generation}", "w", GAME | config | {"played": SELFPLAY_GAMES})))
+            config = evaluation_config(self.game | {"judge": options}, model, is_of_campaign=True) or {}
+            list(self._follow(plan_item(f"w{generation}", "w", self.game | config | {"played": SELFPLAY_GAMES})))
             yield generation
 
     def lead(self, model: str, opponent: str) -> float:
@@ -98,7 +143,9 @@ class Run:
         """Run a plan's steps. Yield each one's result when its items have finished."""
         done: dict[str, FinishedItem] = {}
         while plan is not None:
-            known = {"earlier": [{"number": number, "model": model} for number, model in self.earlier]}
+            known: dict[str, Any] = {"earlier": [{"number": number, "model": model} for number, model in self.earlier]}
+            if self.case.table is not None and self.models:
+                known["generations"] = {self.models[-1]: len(self.models)}
             config = {**plan["config"], "promoted": self.best, CLUSTER_FIELD: known | self.facts}
             step = PLANNERS[config["planner"]](plan["work_id"], config, done)
             if "promote" in step.result:
@@ -133,10 +180,13 @@ class Run:
         self.models.append(model)
         return model
 
-    def _play(self, work_id: str, config: Mapping[str, Any]) -> dict[str, int]:
+    def _play(self, work_id: str, config: Mapping[str, Any]) -> dict[str, Any]:
         """Play a match. As with a real program, a repeated seed repeats the games."""
         players = config["candidate"], config["opponent"]
         rng = random.Random(f"{self.seed} {config.get('seed', work_id)} {config['first_game']} {players}")
+        if (table := self.case.table) is not None:
+            places = [table.play(rng, self.lead(*players), number) for number in range(config["num_games"])]
+            return count_places(places, table.players)
         score = expected_score(self.lead(*players))
         draw = 2 * self.case.draws * min(score, 1 - score)
         outcomes = rng.choices("wdl", (score - draw / 2, draw, 1 - score - draw / 2), k=config["num_games"])
@@ -154,16 +204,19 @@ class Outcome:
     """The generation after which the verdict first was "Yes"."""
     state: str
     rating_share: float
+    was_uneven: bool
+    """Whether any look found that the models did not score evenly against themselves."""
 
 
 def simulate(case: Case, seed: int) -> Outcome:
-    run, first_yes = Run(case, seed), None
+    run, first_yes, was_uneven = Run(case, seed), None, False
     for generation in run.generations():
         is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0
         if generation == case.generations or (is_due and first_yes is None):
             ratings = rate_pool(run.pool, {ANCHOR: ANCHOR_ELO})
             shown: Verdict = verdict(ratings, run.models[:generation], run.best)
             first_yes = first_yes or (generation if shown.state == "gaining" else None)
+            was_uneven |= ratings.uneven is not None
     row, gain = ratings.of(run.best) if run.best else None, shown.gain
     true_gain = run.strength[shown.model] - run.strength[shown.first] if shown.model and shown.first else 0.0
     return Outcome(
@@ -173,6 +226,7 @@ def simulate(case: Case, seed: int) -> Outcome:
         first_yes,
         str(shown.state),
         run.rating_games / run.games,
+        was_uneven,
     )
 
 
@@ -192,6 +246,7 @@ def summary(outcomes: Sequence[Outcome]) -> dict[str, float | None]:
         "yes_by_20": percent([(each.first_yes or 21) <= 20 for each in outcomes]),
         "yes_at_end": percent([each.state == "gaining" for each in outcomes]),
         "plateau_at_end": percent([each.state == "plateau" for each in outcomes]),
+        "uneven_ever": percent([each.was_uneven for each in outcomes]),
         "rating_share": round(100 * statistics.fmean(each.rating_share for each in outcomes), 1),
     }
 
@@ -203,7 +258,17 @@ def cases(lengths: Sequence[int], options: Mapping[str, Any]) -> Iterator[Case]:
         yield Case("loop", True, curve, generations, draws=0.5, options=options)
 
 
+def table_cases(lengths: Sequence[int], options: Mapping[str, Any]) -> Iterator[Case]:
+    for generations, curve, players, faults in product(lengths, ("none", "steady"), (2, 3, 4), TABLES.values()):
+        table = Table(players, **faults)
+        if not table.alternates or (players > 2 and curve == "none"):
+            yield Case("loop", True, curve, generations, options=options, table=table)
+
+
 def name_of(case: Case) -> str:
+    if (table := case.table) is not None:
+        name = next(name for name, faults in TABLES.items() if Table(table.players, **faults) == table)
+        return f"{case.generations} {case.curve} {table.players}p, {name}"
     details = ("" if case.gate else ", no gate") + (", draws" if case.draws else "")
     return f"{case.generations} {case.curve} {case.planner}{details}"
 
@@ -214,16 +279,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--runs", type=int, help=f"seeded runs of each case; by default {RUNS} by generations")
     parser.add_argument("--only", default="", help="run the cases whose name contains this")
     parser.add_argument("--options", type=json.loads, default={}, help='planner fields, such as {"rating_share": 0.1}')
+    parser.add_argument("--tables", action="store_true", help="run the cases that are played seat by seat instead")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     console = Console(stderr=True)
-    for case in cases(options.generations, options.options):
+    for case in (table_cases if options.tables else cases)(options.generations, options.options):
         if options.only not in (name := name_of(case)):
             continue
         runs = options.runs or RUNS.get(case.generations, 100)
         seeds = track(range(runs), name, console=console, transient=True, disable=not console.is_terminal)
         found = summary([simulate(case, seed) for seed in seeds])
-        text = f"{name:<30}" + "  ".join(f"{key} {value!s:>5}" for key, value in found.items())
+        text = f"{name:<34}" + "  ".join(f"{key} {value!s:>5}" for key, value in found.items())
         print(json.dumps({"case": name, "runs": runs, **found}) if options.json else text, flush=True)
     return 0
 

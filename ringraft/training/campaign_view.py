@@ -85,11 +85,13 @@ def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> 
 
 def counted_games(tables: Tables, tally: TallyRecord) -> Checked:
     """A campaign's games without those of the workers that are set aside or doubted."""
+    details = {one.node_id: Tally(shared=one.shared, void=one.void) for one in tally.details}
     shares = {
-        name: Share(Tally(wins, draws, losses), last_ms) for name, last_ms, wins, draws, losses in tally.by_worker
+        name: Share(Tally(wins, draws, losses) + details.get(name, Tally()), last_ms)
+        for name, last_ms, wins, draws, losses in tally.by_worker
     }
     aside = set_aside(tables) if shares else {}
-    return checked(Tally(tally.wins, tally.draws, tally.losses), shares, aside, compare=True)
+    return checked(Tally(tally.wins, tally.draws, tally.losses) + details.get("", Tally()), shares, aside, compare=True)
 
 
 def _sprt_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignSprt | None:

@@ -1,6 +1,8 @@
 """The quick version of ``bench.verdicts``: ratings and verdicts against known strengths. Every run is seeded."""
 
-from bench.verdicts import Case, Run, simulate, summary
+import pytest
+
+from bench.verdicts import Case, Run, Table, simulate, summary
 from tests.breadth import by_tier
 
 SETUPS = [
@@ -31,6 +33,22 @@ def test_a_steady_gain_is_measured_and_gets_a_yes_within_20_generations():
 def test_a_gain_that_stops_loses_its_yes():
     found = outcomes("stops", 60, by_tier(5, long=50))
     assert found["yes_ever"] >= 90 and found["yes_at_end"] <= 20
+
+
+@pytest.mark.parametrize("players", [2, 3, 4])
+def test_equal_models_are_rated_truly_with_unequal_seats_ties_and_void_games(players):
+    tables = [Table(players), Table(players, void=0.02), Table(players, void_losses=0.1)]
+    cases = [Case("loop", True, "none", 6, table=table) for table in tables]
+    found = summary([simulate(cases[seed % len(cases)], seed) for seed in range(by_tier(30, long=300))])
+    assert min(found["rating_held"], found["gain_held"]) >= 90
+    assert found["yes_ever"] <= 5 and found["uneven_ever"] <= 5
+
+
+@pytest.mark.parametrize("planner", ["loop", "campaign"])
+def test_a_candidate_with_two_of_four_seats_is_noticed_and_gets_no_yes(planner):
+    case = Case(planner, True, "none", 5, table=Table(4, alternates=True))
+    found = summary([simulate(case, seed) for seed in range(by_tier(5, long=50))])
+    assert (found["uneven_ever"], found["yes_ever"]) == (100, 0)
 
 
 def test_a_long_run_plays_near_and_far_opponents_from_a_short_list():

@@ -28,6 +28,8 @@ def description(manifest: Manifest) -> bytes:
     gate = {} if manifest.gate else {"gate": False}
     if (match := manifest.stages.get("match")) is not None and not match.warm:
         value["match_params"] = [name for name in manifest.params if f"params.{name}" in match.placeholders]
+    if match is not None and (used := sorted(match.placeholders & {"agents", "first_game"})):
+        value["match_placeholders"] = used
     if manifest.has_state and "model" in manifest.stages["train"].placeholders:
         value["state_with_model"] = True
     if (play := manifest.stages.get("selfplay")) is not None and not play.warm:

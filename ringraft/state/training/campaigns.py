@@ -45,7 +45,7 @@ from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import generations, loops
 from ringraft.state.training.cycle import Cycle
-from ringraft.state.training.datasets import DATASETS_SINCE, key_of, size_of, source_of, with_window
+from ringraft.state.training.datasets import COUNT_MAX, DATASETS_SINCE, key_of, size_of, source_of, with_window
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.training.placement import trainer_for
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, ConfigRecord, TallyRecord, TrainingTables
@@ -548,6 +548,14 @@ def measured(tables: TrainingTables, node_id: str, key: ClassKey) -> int | None:
     return None
 
 
+def _games_handed_out(order: CampaignOrder, tally: TallyRecord, config: dict[str, Any]) -> int:
+    """The games of a campaign's completed and unfinished matches, after which its next item goes on."""
+    if order.unit == "num_games":
+        return tally.done + tally.open
+    games = config.get("num_games")
+    return tally.minted * (games if type(games) is int and 0 < games <= COUNT_MAX else 1)
+
+
 def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: TrainingTables) -> bytes:
     """The config of a campaign's new item, with sorted keys.
 
@@ -558,6 +566,9 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Trai
         config |= {order.unit: units} if order.unit or tables.version < CAMPAIGN_FIXES_SINCE else {}
     elif tables.version < DATASETS_SINCE:
         config["files"] = [file.hex() for file in tally.files]
+    game = game_of(tables, order.work_type, order.class_key)
+    if order.work_type == "evaluation" and game is not None and game.has_first_game:
+        config.setdefault("first_game", _games_handed_out(order, tally, config))
     known = tables.configs.get(key_of(order))
     is_unjudged = order.takes_best and config.get("judge", {}) is None and tables.version >= loops.LOOPS_SINCE
     if order.takes_best and known is not None and known.model and not (is_unjudged and _is_restored(tables, known)):

@@ -398,6 +398,7 @@ class AddGame(Op):
     has_new_fields: Annotated[bool, Since(7, is_hint=True)] = False
     has_loop_section: Annotated[bool, Since(9)] = False
     boards: Annotated[tuple[str, ...], Since(10)] = ()
+    has_first_game: Annotated[bool, Since(10)] = False
 
 
 @command("remove_game", since=6, is_keyed=True)

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any, Final
 
+MATCH_DETAILS_SINCE: Final = 10
+"""The command version from which the state keeps shares, void games and the record of a rejected model."""
 PLAYERS_MAX: Final = 8
 VOID_MAX: Final = 1_000_000
 """The most void games that count for one item."""

@@ -82,6 +82,16 @@ class CampaignRecord(Stored):
         return self.state in (DONE, CANCELLED)
 
 
+@record
+class MatchDetails:
+    """The shared draws and the void games of a campaign's matches (``match_counts``)."""
+
+    node_id: str
+    """In lower case. Empty for the sum of all items."""
+    shared: tuple[int, ...] = ()
+    void: int = 0
+
+
 @stored("tally", key=lambda one: one.campaign_id.lower())
 class TallyRecord(Stored):
     """A campaign's progress counters. Each state change of an item is counted once."""
@@ -119,6 +129,8 @@ class TallyRecord(Stored):
     """Training campaigns: the number of files of each self-play item in the window; empty if each has one."""
     by_worker: Annotated[tuple[tuple[str, int, int, int, int], ...], Since(8)] = ()
     """With a sequential test: (lower-case node id, time of its last item, wins, draws, losses), the newest last."""
+    details: Annotated[tuple[MatchDetails, ...], Since(10)] = ()
+    """With a sequential test: those of all games, and of the workers in ``by_worker`` that have any."""
 
 
 @record
@@ -631,6 +643,8 @@ class GameRecord(Stored):
     has_loop_section: Annotated[bool, Since(9)] = False
     boards: Annotated[tuple[str, ...], Since(10)] = ()
     """The names of its boards. The first is the default."""
+    has_first_game: Annotated[bool, Since(10)] = False
+    """Whether its match command has ``{first_game}``."""
 
 
 @stored("game_history", key=lambda one: one.name, since=8)

@@ -3,7 +3,7 @@
 Games start with random moves, because searches with a network are nearly deterministic. Consecutive games of an
 evaluation share their opening and their dice, one for each seat of the candidate.
 
-A game that raises an error counts as an error, never as a draw.
+A game that raises an error is void, and never a draw.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ringraft.games import repeats
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.results import winners_share
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.state.training.match_counts import count_places
 from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
 from ringraft.training.builtin.boards import board_of
@@ -33,8 +34,8 @@ OPENINGS: Final = 10_000
 """By default an opening goes on until there were this many ways to play it, so that few games of a match repeat."""
 OPENING_SHARE_MAX: Final = 0.25
 """The limit of a default opening, as a share of the longest game. The players must still decide a small game."""
-OUTCOME_NAMES: Final = {1: "won", 0: "drawn", -1: "lost"}
-"""The word that is printed for a game's outcome, from the candidate's side."""
+OUTCOME_NAMES: Final = {1.0: "won", 0.0: "lost"}
+"""The word that is printed for the candidate's share of a game's first place. Any other share is a draw."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,8 @@ def run(task: Task) -> Outcome:
     table = Table(task, (candidate, opponent))
     games, players = task.config.get("num_games", DEFAULT_GAMES["evaluation"]), table.board.players
     seed = task.config.get("seed", derived_seed(task.work_id, "evaluation", bits=53))
-    tally, moves, errors = Tally(), 0, []
+    moves, errors = 0, []
+    shares: list[float] = []
     distinct: set[tuple[int, int]] = set()
     artifacts: list[dict[str, Any]] = []
     reported_s = time.monotonic()
@@ -98,32 +100,28 @@ def run(task: Task) -> Outcome:
         if table.networks and not artifacts:
             roles = ["candidate" if seat == own_seat else "opponent" for seat in range(players)]
             artifacts.append(viewer.write(task, table.game, roles, played.history))
-        won = {-1: 0, own_seat: 1}.get(winner(played.returns), -1)
-        print(f"game {index + 1} of {games}: {OUTCOME_NAMES[won]} after {played.length} moves")
-        tally += Tally(won > 0, won == 0, won < 0)
+        shares.append(winners_share(played.returns)[own_seat])
+        print(f"game {index + 1} of {games}: {OUTCOME_NAMES.get(shares[-1], 'drawn')} after {played.length} moves")
         moves += played.length
         distinct.add((own_seat, played.fingerprint))
         if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
-            task.progress({"games": index + 1, "of": games, "score": round(tally.score, 3)})
+            task.progress({"games": index + 1, "of": games, "score": round(sum(shares) / len(shares), 3)})
             reported_s = time.monotonic()
-    if not tally.games:
+    if not shares:
         raise RuntimeError(f"none of {games} games finished: {errors[0]}")
-    warning = repeats.warning(tally.games, len(distinct))
+    warning = repeats.warning(len(shares), len(distinct))
     return Outcome(
         {
             "board_type": table.board.name,
             "num_players": players,
             "candidate": candidate,
             "opponent": opponent,
-            "games": tally.games,
-            "wins": tally.wins,
-            "draws": tally.draws,
-            "losses": tally.losses,
+            **count_places([*shares, *[None] * len(errors)], players),
             "distinct": len(distinct),
             **({"warning": warning} if warning else {}),
             "errors": len(errors),
             "first_error": errors[0] if errors else None,
-            "mean_length": round(moves / tally.games, 2),
+            "mean_length": round(moves / len(shares), 2),
             "seed": seed,
         },
         tuple(artifacts),

@@ -33,6 +33,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     facts = {
         **_read_models(tables, key),
         "gate": _has_gate(tables, config, new.class_key),
+        "match_program": _read_match_program(tables, config, new.class_key),
         "has_dataset": key in tables.datasets and why_no_windows(tables) is None,
         "set_aside": set_aside(tables),
         "workers": 1 if workers["has_slow_second"] else workers["available"],
@@ -85,6 +86,15 @@ def _read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
         "strongest": tables.generations[loop.key, strongest[0]].model.hex(),
         "distant": () if current is None else current.distant,
     }
+
+
+def _read_match_program(tables: Tables, config: dict[str, Any], variant: str) -> dict[str, bool]:
+    """The fields of ``Judge`` that describe the program which plays the game's matches."""
+    source, registered = catalog.of_plan(config).source, game_of_variant(tables, variant)
+    if source != catalog.BUNDLE or registered is None:
+        return {"program_seats": source != catalog.BUILT_IN}
+    placeholders = unpacked_map(registered.description).get("match_placeholders", ())
+    return {"program_seats": "agents" not in placeholders, "takes_first_game": "first_game" in placeholders}
 
 
 def _has_gate(tables: Tables, config: dict[str, Any], variant: str) -> bool:

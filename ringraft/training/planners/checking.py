@@ -2,20 +2,24 @@
 
 The games of a worker that is set aside or doubted (``ratings.agreement``) do not count, and as many are played on other
 workers. If two workers disagree, or one alone reports a rout, another worker plays an item too.
+
+The games of an item that failed or was cancelled are void, like those that its program reports as such.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from ringraft.state.model import AVOIDED_NODES_MAX
-from ringraft.training.planners.judging import Judge, Standing
+from ringraft.state.training.match_counts import void_games
+from ringraft.training.planners.judging import Judge, MinScore, Standing
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked, Share, checked
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.statistics import Tally, between_two
+from ringraft.training.ratings.statistics import Decision, Tally, between_two
 
 FIELD: Final = "by_worker"
 """The field of a plan's config that carries a ``Ledger`` to the next step."""
@@ -39,6 +43,12 @@ class Extra(NamedTuple):
     avoided: Sequence[str]
 
 
+def stored_counts(tally: Tally) -> list[float]:
+    """The part of a tally that a plan's config has as a list. Earlier releases can read no longer one."""
+    counts: list[float] = [tally.wins, tally.draws, tally.losses]
+    return [*counts, tally.pairs, tally.equal_pairs] if tally.pairs else counts
+
+
 class Ledger:
     """The games of one candidate against its opponents."""
 
@@ -53,9 +63,18 @@ class Ledger:
         self._shares: dict[str, dict[str, Share]] = {opponent: {} for opponent in opponents}
         for index, node, last_ms, *tally in known.get("shares", ()):
             self._shares[opponents[index]][node] = Share(Tally(*tally), last_ms)
+        for index, node, void, *shared in known.get("details", ()):
+            opponent = opponents[index]
+            if node is None:
+                self.totals[opponent] = replace(self.totals[opponent], shared=tuple(shared), void=void)
+            else:
+                tally, last_ms = self._shares[opponent][node]
+                self._shares[opponent][node] = Share(replace(tally, shared=tuple(shared), void=void), last_ms)
 
     def add(self, opponent: str, item: FinishedItem) -> None:
         if (tally := item.tally) is None:
+            # No worker is blamed, or the games would leave the count with those of that worker.
+            self.totals[opponent] += Tally(void=void_games({}, 0, (item.config or {}).get("num_games")))
             return
         self.totals[opponent] += tally
         shares = self._shares[opponent]
@@ -66,20 +85,38 @@ class Ledger:
     def stored(self) -> dict[str, Any]:
         """The part of the next step's config. The planner carries the ``totals`` itself."""
         shares = [
-            [index, node, one.last_wall_ms, *astuple(one.tally)[: 5 if one.tally.pairs else 3]]
+            [index, node, one.last_wall_ms, *stored_counts(one.tally)]
             for index, of_opponent in enumerate(self._shares.values())
             for node, one in of_opponent.items()
         ]
-        return {FIELD: {"shares": shares, "extra": self.extra_games, "checks": self._checks}} if shares else {}
+        details = [
+            [index, node, tally.void, *tally.shared]
+            for index, (opponent, total) in enumerate(self.totals.items())
+            for node, tally in ((None, total), *((node, one.tally) for node, one in self._shares[opponent].items()))
+            if tally.void or tally.shared
+        ]
+        known = {"shares": shares, "extra": self.extra_games, "checks": self._checks}
+        if details:
+            known["details"] = details
+        return {FIELD: known} if shares or details else {}
+
+    def void_by_worker(self) -> dict[str, int]:
+        """The void games that each worker has reported, for those that have any."""
+        void: Counter[str] = Counter()
+        for shares in self._shares.values():
+            void += {node: one.tally.void for node, one in shares.items()}
+        return dict(sorted(void.items()))
 
     def checked(self) -> dict[str, Checked]:
-        """By opponent."""
+        """By opponent. Games that were set aside are void until others have been asked for in their place."""
         size = self._judge.games_per_item
         compare = not self._judge.gate.is_open and (size >= UNEVEN_GAMES_MIN or not size % self._judge.game.players)
-        return {
-            opponent: checked(total, self._shares[opponent], self._standing.set_aside, compare=compare)
-            for opponent, total in self.totals.items()
-        }
+        matches = {}
+        for opponent, total in self.totals.items():
+            match = checked(total, self._shares[opponent], self._standing.set_aside, compare=compare)
+            unreplaced = max(0, match.games_set_aside - self.extra_games)
+            matches[opponent] = match._replace(tally=match.tally + Tally(void=unreplaced))
+        return matches
 
     def avoided(self, found: Iterable[Checked]) -> list[str]:
         """The workers that should get no more of these games. A cluster with older voters cannot avoid any."""
@@ -89,7 +126,7 @@ class Ledger:
     def take_extra(self, found: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> Extra | None:
         """Return the games that must be played now, at most ``games_max``, and count them as asked for."""
         gate = self._judge.gate
-        lost = {opponent: sum(one.games for one in each.set_aside.values()) for opponent, each in found.items()}
+        lost = {opponent: each.games_set_aside for opponent, each in found.items()}
         games = min(min(max(lost.values()), EXTRA_FACTOR * gate.games) - self.extra_games, games_max)
         opponents, avoided = [opponent for opponent in lost if lost[opponent]], self.avoided(found.values())
         if games <= 0:
@@ -100,12 +137,22 @@ class Ledger:
                 if len(one.workers) < (self._standing.workers or 0)
             }
             if not (unsure and is_ending and self._checks < CHECKS_MAX):
-                return None
+                return self._take_deciding_games(found, games_max) if is_ending else None
             self._checks += 1
             games, opponents = min(self._judge.games_per_item, games_max), list(unsure)
             avoided = sorted({*avoided, *(name for names in unsure.values() for name in names)})[:AVOIDED_NODES_MAX]
         self.extra_games += games
         return Extra(opponents, games, avoided)
+
+    def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> Extra | None:
+        """Lengthen a match of a fixed size while its void games could tip it. They weigh less in a longer one."""
+        gate = self._judge.gate
+        tipping = [opponent for opponent, one in found.items() if gate.decide(one.tally) is Decision.UNDECIDED]
+        games = min(games_max, EXTRA_FACTOR * gate.games - self.extra_games)
+        if not isinstance(gate.test, MinScore) or not tipping or games <= 0:
+            return None
+        self.extra_games += games
+        return Extra(tipping, games, self.avoided(found.values()))
 
     def _is_lone_rout(self, opponent: str, found: Checked) -> bool:
         """A candidate is expected to rout an agent such as ``random``, but not another model."""

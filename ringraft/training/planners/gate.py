@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Final
 
 from ringraft.training.planners.checking import Extra, Ledger
@@ -36,6 +37,20 @@ def take_next_games(
     if is_ending or extra is not None:
         return extra
     return Extra(undecided, games, ledger.avoided(matches.values()))
+
+
+def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
+    """Explain a gate that has ended undecided, if games without a result are the cause."""
+    if decide(gate, matches) is not Decision.UNDECIDED:
+        return None
+    for match in matches.values():
+        tally = match.tally
+        if gate.decide(tally) is Decision.UNDECIDED and gate.decide(replace(tally, void=0)) is not Decision.UNDECIDED:
+            return (
+                f"undecided, because {tally.void} of {tally.games + tally.void} games have no result and could "
+                "change the outcome; look for failed items, and for void games with 'ringraft elo workers'"
+            )
+    return None
 
 
 def make_checks(judge: Judge, name: str, part: str, candidate: str, best: str) -> list[Item]:

@@ -2,7 +2,7 @@
 
 Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
 passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
-them. Games that raised an error and the games of failed items count as errors, not as games. Repeated games are no
+them. Void games and the games of failed items count as errors, and decide nothing (see ``statistics``). Repeated games are no
 evidence, so the gauntlet ends undecided when further rounds would only repeat games. The games of a faulty worker
 are played again before it decides; see ``checking``.
 
@@ -40,8 +40,8 @@ from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.gate import REPLACED, decide, is_best_broken, make_checks, take_next_games
-from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
+from ringraft.training.planners.gate import REPLACED, decide, is_best_broken, make_checks, take_next_games, void_warning
+from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing, whole_rotations
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings import agreement
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
@@ -139,6 +139,8 @@ class Gauntlet:
         per_item = config.get("games_per_item", GAMES_PER_ITEM)
         check_step(len(opponents), min(per_round, gate.games), per_item)
         judge = Judge.of(config, game, gate, per_item, game.description.option(config, "simulations", stage="match"))
+        if judge.program_seats and per_round < gate.games:
+            per_round = whole_rotations(per_round, game.players)
         known = {**Standing.of(config).generations, **config.get("opponent_generations", {})}
         generations = {model: known[model] for model in map(model_name, opponents) if model in known}
         return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"), generations)
@@ -163,6 +165,8 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     more = take_next_games(gate, found.ledger, found.checked, asked, gauntlet.games_per_round)
     if more is None:
         report |= {"rounds": round_number, "state": "done"}
+        if warning := void_warning(gate, found.checked):
+            report["warning"] = warning
         return _conclude(gauntlet, name, config, report) if config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
@@ -245,7 +249,9 @@ def _conclude(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: 
         return step
     games, turn = config.get("played", 0) + report["games"], derived_seed(candidate) % TURNS
     seed = None if (base := _seed(gauntlet, name, 0)) is None else derived_seed(base, candidate)
-    return replace(step, spawn=tuple(judge.rating_matches(name, "", best, earlier, games, turn, seed)))
+    spawn = judge.rating_matches(name, "", best, earlier, games, turn, seed)
+    spawn += judge.control_match(name, "", best, standing.generations.get(candidate, 0), games, seed)
+    return replace(step, spawn=tuple(spawn))
 
 
 def _seed(gauntlet: Gauntlet, name: str, index: int) -> int | None:
@@ -299,13 +305,10 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
     # A first step has waited for no games, and one after a check for games that tell nothing about strength.
     is_after_round = "round" in config and "checked" not in config
     for _, each in sorted(done.items()) if is_after_round else ():
+        count.ledger.add(each.config["opponent"], each)
         if each.tally is not None:
-            count.ledger.add(each.config["opponent"], each)
-            errors, error = (
-                each.reported.get("errors"),
-                str(each.reported.get("first_error") or "a game ended with an error"),
-            )
-            errors = errors if type(errors) is int else 0
+            errors = each.tally.void
+            error = str(each.reported.get("first_error") or "a game ended with an error")
         else:
             errors = each.config["num_games"]
             error = each.fault(TALLY)
@@ -336,6 +339,7 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
         warning = f"against {_agent_text(most_repeated, gauntlet.generations)}: {warning}"
     warning = agreement.warning([*count.checked.values()]) or warning
     set_aside = agreement.set_aside_games(count.checked.values())
+    void = count.ledger.void_by_worker()
     return {
         "board_type": gauntlet.game.board_type,
         "num_players": gauntlet.game.players,
@@ -350,6 +354,7 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
         "first_error": count.first_error,
         **({"warning": warning} if warning else {}),
         **({"set_aside": set_aside} if set_aside else {}),
+        **({"void": void} if void else {}),
         "opponents": [
             {
                 "opponent": opponent,

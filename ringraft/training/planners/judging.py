@@ -39,6 +39,10 @@ NEAR: Final = 8
 """Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""
 DISTANT_SHARE: Final = 0.05
 """The share of its turns that a far weaker or stronger opponent keeps, so that a wrong rating can still show."""
+CONTROL_GAMES: Final = 120
+"""The most games of a model against itself. They nearly always show a candidate that has two of four seats."""
+CONTROL_EVERY: Final = 64
+"""They are played in the generations 1, 2, 4 and so on up to this one, and then once in this many."""
 GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
 
@@ -49,7 +53,10 @@ Earlier = Sequence[tuple[int, str]]
 
 @dataclass(frozen=True, slots=True)
 class MinScore:
-    """The test that a candidate passes with at least ``score``, where 0.5 is even for any number of players."""
+    """The test that a candidate passes with at least ``score``, where 0.5 is even for any number of players.
+
+    It is undecided if the void games could have put the score on either side of that.
+    """
 
     score: float
     players: int
@@ -57,8 +64,12 @@ class MinScore:
     def decide(self, tally: Tally) -> Decision:
         if not tally.games:
             return Decision.UNDECIDED
-        is_better = between_two(tally.score_among(self.players), self.players) >= self.score
-        return Decision.BETTER if is_better else Decision.NOT_BETTER
+        if self._is_reached(tally.at_worst):
+            return Decision.BETTER
+        return Decision.UNDECIDED if self._is_reached(tally.at_best) else Decision.NOT_BETTER
+
+    def _is_reached(self, tally: Tally) -> bool:
+        return between_two(tally.score_among(self.players), self.players) >= self.score
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,14 +162,21 @@ class Judge:
     strongest: str | None = None
     distant: Sequence[str] = ()
     """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
+    program_seats: bool = False
+    """Whether the user's program assigns the seats, and may do so wrongly."""
+    takes_first_game: bool = False
+    """Whether that program gets the number of each item's first game."""
 
     @classmethod
     def of(
         cls, config: Mapping[str, Any], game: Game, gate: Gate, games_per_item: int, simulations: int | None
     ) -> Judge:
-        peer = config.get(CLUSTER_FIELD, {}).get("peer")
-        strength = config.get(CLUSTER_FIELD, {}).get("strength", {})
-        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE), peer, **strength)
+        known = config.get(CLUSTER_FIELD, {})
+        strength, program = known.get("strength", {}), known.get("match_program", {})
+        if program.get("program_seats"):
+            games_per_item = whole_rotations(games_per_item, game.players)
+        share = config.get("rating_share", RATING_SHARE)
+        return cls(game, gate, games_per_item, simulations, share, known.get("peer"), **strength, **program)
 
     def spread(self, config: Mapping[str, Any], games: int) -> Judge:
         """Return the judge whose items spread these gate games over the cluster's slots."""
@@ -197,7 +215,8 @@ class Judge:
         """
         seats = self.game.players
         wanted = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
-        rounds = int((turn + 1) * wanted) - int(turn * wanted)
+        earlier_rounds = int(turn * wanted)
+        rounds = int((turn + 1) * wanted) - earlier_rounds
         count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
         shares: Counter[str] = Counter()
         # A built-in game's other agents are slow searches that measure nothing new.
@@ -214,7 +233,34 @@ class Judge:
             part = f"{prefix}{RATING_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
             items += self.match(name, part, (best, opponent), range(games), own_seed)
+        if self.takes_first_game:
+            # The same two agents meet again and again, and must not play the same lines of a book each time.
+            for item in items:
+                item["config"]["first_game"] += earlier_rounds * seats
         return items
+
+    def control_match(
+        self, name: str, prefix: str, model: str, generation: int, other_games: int, seed: int | None
+    ) -> list[Item]:
+        """Create the games of a model against itself, if they are due. They show whether matches favour a side.
+
+        ``other_games`` were played for this generation, and keep the match small in a small loop.
+        """
+        is_due = generation.bit_count() == 1 or generation % CONTROL_EVERY == 0
+        if not (self.program_seats and self.rating_share and generation and is_due):
+            return []
+        games = whole_rotations(min(CONTROL_GAMES, other_games + self.gate.games), self.game.players)
+        part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"
+        own_seed = None if seed is None else derived_seed(seed, part, bits=53)
+        return self.match(name, part, (model, model), range(games), own_seed)
+
+
+def whole_rotations(games: int, players: int) -> int:
+    """Round ``games`` down so that the candidate has each seat equally often, unless that would leave none.
+
+    A program may begin every item with the candidate in the first seat.
+    """
+    return games - games % players or games
 
 
 def _opponents(

@@ -15,6 +15,7 @@ from typing import Any, Final
 from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
+from ringraft.state.training.match_counts import COUNTS, read_shared, void_games
 from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
 
@@ -50,11 +51,13 @@ class FinishedItem:
     @property
     def tally(self) -> Tally | None:
         """The wins, draws and losses of a completed evaluation, or None if its result lacks them."""
-        counts: list[Any] = [self.reported.get(name) for name in ("wins", "draws", "losses")]
+        counts: list[Any] = [self.reported.get(name) for name in COUNTS]
         if not all(type(count) is int and count >= 0 for count in counts):
             return None
         wins, draws, losses = counts
-        return Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)))
+        shared = read_shared(self.reported.get("shared"), draws) or ()
+        void = void_games(self.reported, sum(counts), (self.config or {}).get("num_games"))
+        return Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)), shared, void)
 
     @property
     def reported(self) -> Mapping[str, Any]:
@@ -63,6 +66,8 @@ class FinishedItem:
 
     def fault(self, expected: str) -> str:
         """Explain why the item did not produce what the planner ``expected``."""
+        if (tally := self.tally) is not None and tally.void:
+            return f"{tally.void} of its {tally.games + tally.void} games were void"
         if self.state == "COMPLETED":
             return f"it completed without {expected}"
         return (self.error or f"its state is {self.state}")[:ERROR_CHARS_MAX]

@@ -35,6 +35,10 @@ class Checked(NamedTuple):
     is_disputed: bool = False
     """The two ``workers`` disagree, and there is no third to tell which is right."""
 
+    @property
+    def games_set_aside(self) -> int:
+        return sum(tally.games + tally.void for tally in self.set_aside.values())
+
 
 def checked(total: Tally, shares: Mapping[str, Share], set_aside: Mapping[str, int], *, compare: bool) -> Checked:
     """Take the games of some workers out of ``total``, which may also have games that are in none of the ``shares``.
@@ -55,7 +59,7 @@ def set_aside_games(found: Iterable[Checked]) -> dict[str, int]:
     """By worker."""
     games: dict[str, int] = {}
     for name, tally in (pair for one in found for pair in one.set_aside.items()):
-        games[name] = games.get(name, 0) + tally.games
+        games[name] = games.get(name, 0) + tally.games + tally.void
     return dict(sorted(games.items()))
 
 

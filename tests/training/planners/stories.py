@@ -46,7 +46,9 @@ def tell(seed, plan):
         if rng.random() < 0.03:
             cluster["changes"] = {"generations": rng.randint(1, 5), "num_games": 30}
         step = plan(work_id, config | {"promoted": best, "cluster": cluster}, done)
-        yield work_id, step.result, [item | {"origin": None} for item in step.spawn]
+        # Release 0.4 kept no record of a rejected model.
+        history = [{key: entry[key] for key in entry.keys() - {"record"}} for entry in step.result["history"]]
+        yield work_id, step.result | {"history": history}, [item | {"origin": None} for item in step.spawn]
         best = step.result.get("promote", {}).get("model", best)
         if step.result["state"] == "done":
             return
@@ -56,7 +58,10 @@ def tell(seed, plan):
             config = json.loads(json.dumps(step.then["config"]))
         work_id = f"loop-1.{config['plan']}"
         failure_rate = rng.choice([0, 0, 0, 0.4, 1])
-        done = {
-            item["work_id"]: replace(outcome(item, rng, failure_rate), config=item["config"], node=rng.choice("aab"))
-            for item in step.spawn
-        }
+        # That release judged a match by whatever was left of it, so these fail as a whole or not at all.
+        gate = [item for item in step.spawn if ".judge." in item["work_id"] or ".final." in item["work_id"]]
+        is_gate_lost = failure_rate == 1 and any(item["config"]["first_game"] == 0 for item in gate)
+        done = {}
+        for item in step.spawn:
+            ended = outcome(item, rng, is_gate_lost if item in gate else failure_rate)
+            done[item["work_id"]] = replace(ended, config=item["config"], node=rng.choice("aab"))

@@ -25,12 +25,21 @@ from ringraft.state.training.campaigns import CAMPAIGN_FIXES_SINCE, class_of, fa
 from ringraft.state.training.datasets import DATASETS_SINCE, Totals, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE
+from ringraft.state.training.match_counts import (
+    COUNTS,
+    MATCH_DETAILS_SINCE,
+    Shared,
+    read_shared,
+    sum_shared,
+    void_games,
+)
 from ringraft.state.training.outliers import OUTLIERS_SINCE
 from ringraft.state.training.records import (
     CANCELLED,
     DONE,
     CampaignOrder,
     CampaignRecord,
+    MatchDetails,
     TallyRecord,
     TrainingTables,
 )
@@ -317,6 +326,8 @@ class _Counts:
             nodes = {node_id for node_id, _, _ in item.spec.retries.failures} if item.spec.retries else set()
             is_its_own = len(nodes) != 1 or not fails_alone(self._tables, campaign, min(nodes))
             tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + is_its_own, error=error)
+        if campaign.order.sprt is not None and self._tables.version >= MATCH_DETAILS_SINCE:
+            tally = _with_details(tally, item, units)
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
@@ -395,6 +406,26 @@ def _games_of(tables: TrainingTables, item: Item) -> tuple[int, list[bytes]]:
     except ValueError:
         file = None
     return _count_in(result, "games"), [] if file is None else [file]
+
+
+def _with_details(tally: TallyRecord, item: Item, units: int) -> TallyRecord:
+    """Add an ended item's shared draws and void games. All games of an item that did not complete are void."""
+    asked, owners = unpacked_map(item.spec.new.config).get("num_games"), [""]
+    shared: Shared = ()
+    if item.state is WorkState.COMPLETED:
+        result = _result_of(item)
+        shared = read_shared(result.get("shared"), _count_in(result, "draws")) or ()
+        void = void_games(result, sum(_count_in(result, name) for name in COUNTS), asked)
+        if item.grant is not None:
+            owners.append(item.grant.node_id.lower())
+    else:
+        void = void_games({}, 0, asked) or units
+    listed = {"", *(node_id for node_id, *_ in tally.by_worker)}
+    details = {one.node_id: one for one in tally.details if one.node_id in listed}
+    for owner in owners if shared or void else ():
+        before = details.get(owner, MatchDetails(owner))
+        details[owner] = MatchDetails(owner, sum_shared((before.shared, shared)), before.void + void)
+    return replace(tally, details=tuple(details.values()))
 
 
 def _with_games(tables: TrainingTables, tally: TallyRecord, item: Item) -> TallyRecord:

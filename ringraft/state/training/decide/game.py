@@ -47,6 +47,7 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         has_new_fields=op.has_new_fields,
         has_loop_section=op.has_loop_section,
         boards=op.boards,
+        has_first_game=op.has_first_game,
     )
     faults, lifted = after_new_version(tables, op.name)
     return Decision(

@@ -27,6 +27,7 @@ from ringraft.state.training.campaigns import fails_alone
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
+from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
 from ringraft.state.training.pages import Totals
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
 from ringraft.state.training.results import games_played, trained_model, wants_more_games
@@ -209,6 +210,10 @@ class LoopFollower(LoopChanges):
         if _text(match, "opponent") not in ("", entry["model"]) and _number(match, "games"):
             elo = {name: round(_number(match.get("elo"), name) or 0, 1) for name in ("value", "low", "high")}
             entry |= {"against": _text(match, "opponent"), "score": _number(match.get("score"), "value"), "elo": elo}
+            if self._tables.version >= MATCH_DETAILS_SINCE and not entry["promoted"]:
+                entry["record"] = [int(max(0, _number(match, name) or 0)) for name in COUNTS]
+                if match.get("decision") == "undecided":
+                    entry["is_undecided"] = True
         best = self._tables.configs.get(self.record.key)
         if not entry["promoted"] and not entry["against"] and best is not None and best.model.hex() == entry["model"]:
             entry["against"] = entry["model"]

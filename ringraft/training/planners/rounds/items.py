@@ -72,6 +72,13 @@ class Items:
         )
         return _with_origin(items, self._number, Purpose.RATING)
 
+    def make_control_match(self, model: str, other_games: int) -> list[Item]:
+        generation = self.progress.generation + 1
+        items = self.loop.judge.control_match(
+            self.name, f"g{self._number}.", model, generation, other_games, self.loop.seed
+        )
+        return _with_origin(items, self._number, Purpose.RATING)
+
     def make_anchor_match(self, model: str) -> list[Item]:
         """The first model plays the agent with the fixed rating. Later models are rated through the first."""
         part = self._repeated("rate") if self.progress.choices else "rate"

@@ -10,7 +10,7 @@ loop's last model must first beat that one in a gauntlet.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import astuple, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.games import repeats
@@ -328,7 +328,7 @@ class Turn:
         asked = judge.gate.games + ledger.extra_games if progress.step == AFTER_GATE else 0
         more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
-            progress.judged = list(astuple(total)) if played else ()
+            progress.judged = checking.stored_counts(total) if played else ()
             progress.by_worker = ledger.stored().get(checking.FIELD)
             games = range(asked, asked + more.games)
             judge = judge.spread(self._config, more.games)
@@ -338,7 +338,7 @@ class Turn:
             matches[opponent].tally,
             errors=asked - total.games,
             passed=gate.decide(judge.gate, matches) is Decision.BETTER,
-            warning=agreement.warning([matches[opponent]]),
+            warning=gate.void_warning(judge.gate, matches) or agreement.warning([matches[opponent]]),
         )
         return None
 
@@ -366,6 +366,7 @@ class Turn:
         progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
         progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
         progress.first = progress.first or candidate
+        games = tally.games + (progress.played if self._plays else self._loop.games)
         if progress.best is None:
             self._rating_games = self._items.make_anchor_match(candidate)
         else:
@@ -373,12 +374,13 @@ class Turn:
                 progress.earlier = [] if progress.first in (progress.best, candidate) else [(0, progress.first)]
             if passed:
                 progress.earlier = list(with_replaced(progress.earlier, progress.best))
-            games = tally.games + (progress.played if self._plays else self._loop.games)
             self._rating_games = self._items.make_rating_games(candidate if passed else progress.best, games)
         if passed:
             if self._standing.best in (None, progress.best):
                 self._promotion = self._standing.promotion(candidate)
             progress.best = candidate
+        if progress.best is not None:
+            self._rating_games += self._items.make_control_match(progress.best, games)
         progress.drop_candidate()
         progress.generation += 1
         self._begin_generation()

@@ -58,7 +58,7 @@ class Progress:
     candidate: str | None = None
     positions: float | None = None
     losses: Sequence[float | None] | None = None
-    judged: Sequence[int] = ()
+    judged: Sequence[Any] = ()
     by_worker: Mapping[str, Any] | None = None
     """The games of the candidate's gate in earlier steps, as a ``Tally`` and as a ``Ledger``."""
     checked: Sequence[str] = ()

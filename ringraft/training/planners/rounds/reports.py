@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.ratings.statistics import Interval, Tally, elo, wilson
+from ringraft.training.ratings.statistics import Decision, Interval, Tally, elo, wilson
 
 
 def report_running(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
@@ -40,7 +40,7 @@ def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any
 def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
     """Return the candidate's entry in the history. ``tally`` has its games against the best model."""
     players = loop.game.players
-    return {
+    entry: dict[str, Any] = {
         "generation": progress.generation,
         "number": progress.number,
         "model": progress.candidate,
@@ -53,6 +53,11 @@ def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int,
         "positions": progress.positions,
         "losses": progress.losses,
     }
+    if tally.games and not passed:
+        entry["record"] = [tally.wins, tally.draws, tally.losses]
+        if loop.judge.gate.decide(tally) is Decision.UNDECIDED:
+            entry["is_undecided"] = True
+    return entry
 
 
 def report_final(loop: Loop, progress: Progress, tally: Tally, errors: int) -> dict[str, Any]:
