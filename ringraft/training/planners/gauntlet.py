@@ -2,7 +2,7 @@
 
 Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
 passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
-them. Void games and the games of failed items count as errors, and decide nothing (see ``statistics``). Repeated games are no
+them. Void games and the games of failed items count as errors, and decide nothing. Repeated games are no
 evidence, so the gauntlet ends undecided when further rounds would only repeat games. The games of a faulty worker
 are played again before it decides; see ``checking``.
 
