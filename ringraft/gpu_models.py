@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.state.gpu_names import is_named, parse_gpu_name
 
-__all__ = ["Card", "card", "is_named", "memory_gb", "nominal_gb", "with_memory"]
+__all__ = ["Card", "card", "is_named", "is_other_vendor", "memory_gb", "nominal_gb", "with_memory"]
 
 
 class Card(NamedTuple):
@@ -51,6 +51,8 @@ CARDS: Final = {
     "b200": Card(180, 2250), "b300": Card(288, 2250),
     # Modules with a Grace CPU. The GB10 shares its memory with the CPU.
     "gh200": Card(96, 989, (144,)), "gb200": Card(186, 2500), "gb300": Card(288, 2500), "gb10": Card(128, 125),
+    # AMD
+    "mi300x": Card(192, 1307),
 }  # fmt: skip
 """The known GPUs, keyed by the model name that ``parse_gpu_name`` returns."""
 
@@ -63,6 +65,7 @@ RESERVED_SHARE: Final = 0.15
 """Drivers, ECC and MIG reserve up to this share of the memory."""
 
 NVIDIA: Final = re.compile(r"nvidia|geforce|quadro|tesla", re.IGNORECASE)
+OTHER_VENDOR: Final = re.compile(r"amd|radeon|instinct|intel|apple|^mi[ _]?\d|^rx[ _]?\d|w7[5-9]00", re.IGNORECASE)
 USUAL_SIZES_GB: Final = (2, 3, 4, 5, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 72, 80, 96, 141, 144, 192, 288)
 USUAL_RESERVED_SHARE: Final = 0.07
 """The memory of an unknown NVIDIA GPU is rounded up to a common size if it is at most this fraction smaller."""
@@ -80,6 +83,11 @@ def card(name: str) -> Card | None:
         return CARDS.get(parsed.model)
     shorter = re.sub(r"[\W_]+[^\W_]+[\W_]*$", "", name)
     return None if shorter == name else card(shorter)
+
+
+def is_other_vendor(name: str) -> bool:
+    """Return whether a GPU is not NVIDIA's, so that a worker offers it only if its settings declare it."""
+    return OTHER_VENDOR.search(name) is not None
 
 
 def memory_gb(name: str) -> float | None:

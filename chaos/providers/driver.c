@@ -79,7 +79,8 @@ int nvmlDeviceGetUUID(long handle, char *text, unsigned size) {
 
 int nvmlDeviceGetMemoryInfo(long handle, unsigned long long total_free_used[3]) {
     unsigned long long total = card_at(handle - 1).mib << 20;
-    unsigned long long percent = has(handle - 1, "filled") ? 95 : is_busy(handle - 1) ? 75 : 2;
+    int looks_full = has(handle - 1, "filled") || has(handle - 1, "miscounted");
+    unsigned long long percent = looks_full ? 95 : is_busy(handle - 1) ? 75 : 2;
     total_free_used[0] = total;
     total_free_used[2] = total / 100 * percent;
     total_free_used[1] = total - total_free_used[2];
@@ -94,6 +95,7 @@ int nvmlDeviceGetUtilizationRates(long handle, unsigned gpu_memory[2]) {
 /* CUDA. A process has one device: the first that CUDA_VISIBLE_DEVICES names by its UUID. */
 
 static long own = -1;
+static int is_shared;
 
 int cuCtxSynchronize(void) {
     hang_while(own, "hang");
@@ -123,6 +125,7 @@ int cuDeviceGet(int *device, int ordinal) {
 int cuDevicePrimaryCtxRetain(void **context, int device) {
     struct flock lock = {.l_type = F_RDLCK};
     *context = &own;
+    is_shared = is_busy(own);
     return fcntl(open_file(own, ".busy", O_RDONLY), F_OFD_SETLK, &lock) ? UNKNOWN : 0;
 }
 
@@ -130,7 +133,9 @@ int cuCtxSetCurrent(void *context) { return context == &own ? 0 : UNKNOWN; }
 
 int cuMemAlloc_v2(void **address, size_t size) {
     if (has(own, "filled") && size > 1 << 24) return CUDA_NO_MEMORY;
-    return (*address = malloc(size)) ? 0 : CUDA_NO_MEMORY;
+    if (is_shared && size > (card_at(own).mib << 20) / 4) return CUDA_NO_MEMORY;
+    /* Programs write only the start of a large piece, which the host may not have room for. */
+    return (*address = malloc(size < 1 << 25 ? size : 1 << 25)) ? 0 : CUDA_NO_MEMORY;
 }
 
 int cuMemsetD8_v2(void *address, unsigned char value, size_t size) {

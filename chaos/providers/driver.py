@@ -20,6 +20,8 @@ class GpuFault(StrEnum):
     CUDA_HANG = "cuda_hang"
     FILLED = "filled"
     """Another process holds nearly all the memory."""
+    MISCOUNTED = "miscounted"
+    """NVML counts nearly all the memory as used, and programs get it all the same."""
     LOST = "lost"
     CORRUPT = "corrupt"
     """The memory changes what is written to it."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgpack
 
+from ringraft import gpu_models
 from ringraft.base import schema
 from ringraft.base.as_typed import coerce
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
@@ -83,7 +84,7 @@ class Pool:
     start_within_s: float
     boot_timeout_ms: int
     worker: Mapping[str, Any]
-    """The worker's settings as they were written, and the label ``pool``."""
+    """The worker's settings as they were written, the label ``pool``, and the GPUs that it cannot detect."""
     setup: str
     """A hash of the fields that a machine keeps for its life. Limits and the choice of offers are not among them."""
     replace_below: float
@@ -186,6 +187,8 @@ def pool_of(order: PoolOrder) -> Pool:
     capabilities = settings.convert("worker.capabilities", worker.get("capabilities") or {}, text=False)
     worker["capabilities"] = {**capabilities, "labels": {"pool": pool["name"], **(capabilities.get("labels") or {})}}
     spec = spec_of(pool)
+    if gpu_models.is_other_vendor(spec.gpu):
+        worker["capabilities"].setdefault("gpus", [gpu_models.with_memory({"name": spec.gpu})] * spec.gpu_count)
     own = (spec.image, spec.disk_gb) if spec.provider in PAID else spec.options
     setup = json.dumps([spec.gpu, spec.gpu_count, own, worker], sort_keys=True, default=repr)
     return Pool(

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ringraft.base.schema import shown
+from ringraft.gpu_models import is_other_vendor
 from ringraft.pools.providers.spec import Spec, cuda_of_image
 from ringraft.state.gpu_names import parse_gpu_name
 
@@ -39,6 +40,8 @@ def image_warnings(spec: Spec) -> Iterator[str]:
 def _cuda_warnings(spec: Spec, cuda: str) -> Iterator[str]:
     model = parse_gpu_name(spec.gpu).model
     says = f"the image's name says CUDA {cuda}"
+    if is_other_vendor(spec.gpu):
+        yield f"{says}, and its programs cannot use the {spec.gpu}; choose one for that card, such as a ROCm image"
     for models, first in FIRST_CUDA.items():
         if re.fullmatch(models, model) and _numbers(cuda) < _numbers(first):
             yield f"{says}, and its programs cannot use the {spec.gpu}; choose an image with CUDA {first} or newer"

@@ -188,12 +188,14 @@ class Worker:
     ) -> Services:
         config, root = self._config, self._staging.root
         windows, shared_inputs = Windows(self._staging, client, node_id), SharedInputs(self._staging.files)
+        gpus = Gpus((), (), isolate=config.isolate_gpus, recall=lambda token: self._slots.recall(token))
         bundles = Bundles(
             self._data_dir / BUNDLES_DIRECTORY,
             self._staging,
             self._context,
             bytes_max=int(config.bundle_cache_gb * 2**30),
             setup_timeout_s=config.setup_timeout_s,
+            running_setup=gpus.running_setup,
         )
         trainer_states = TrainerStates(self._staging, client)
         cache = Cache(
@@ -207,7 +209,6 @@ class Worker:
             disk_releases=(bundles.release,),
             last_releases=(trainer_states.release, partial(bundles.release, keeps_newest=False)),
         )
-        gpus = Gpus((), (), isolate=config.isolate_gpus, recall=lambda token: self._slots.recall(token))
         return Services(
             cluster=client,
             reports=self._reports,

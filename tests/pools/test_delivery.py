@@ -1,7 +1,11 @@
 """A pool gives back a machine that lacks the GPUs which it was rented with, and says why."""
 
+from dataclasses import replace
+
 import pytest
 
+from ringraft.pools.document import pool_of
+from ringraft.worker.machine.gpu_detection import detect
 from tests.pools.world import RTX, simulated
 
 NO_CUDA = "CUDA fails on RTX 4090"
@@ -25,6 +29,18 @@ async def test_a_machine_with_less_than_its_offer_is_given_back(world, gpus, why
     world.add_pool(machines_min=1)
     await world.until(lambda: ended(world), 90)
     assert ended(world)[0].why == why and ended(world)[0].host in dict(world.tables.pools["cheap"].avoided)
+
+
+@pytest.mark.parametrize("gpu", ["MI300X", "AMD Instinct MI300X OAM", "RX 7900 XTX"])
+@simulated
+async def test_a_machine_with_cards_that_no_driver_lists_offers_them_and_stays(world, gpu):
+    world.market.stock = [replace(offer, gpu=gpu) for offer in world.market.stock]
+    world.add_pool(machines_min=1, gpu=gpu)
+    pool = pool_of(world.tables.pools["cheap"].order)
+    world.capabilities["gpus"] = detect(pool.setting("capabilities")).offered
+    await world.after(200)
+    assert [card["name"] for card in world.capabilities["gpus"]] == [gpu]
+    assert world.states() == ["running"] and not ended(world)
 
 
 @simulated

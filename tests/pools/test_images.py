@@ -17,6 +17,7 @@ CUDA_13 = "pytorch/pytorch:2.9.0-cuda13.0-cudnn9-runtime"
         ({"gpu": "RTX PRO 6000 WS", "image": "me/engine:cu126"}, "CUDA 12.8 or newer"),
         ({"gpu": "NVIDIA B200", "image": CUDA_12_4}, "CUDA 12.8 or newer"),
         ({"gpu": "H100 SXM", "image": "me/engine:cuda11.7"}, "CUDA 11.8 or newer"),
+        ({"gpu": "MI300X", "image": CUDA_12_4}, "ROCm"),
         ({"gpu": "Tesla V100", "image": CUDA_13}, "CUDA 12.6"),
         ({"image": CUDA_13, "cuda": "12.8"}, "raise cuda"),
         ({"image": "nvidia/cuda:12.8.1-cudnn-runtime-ubuntu24.04"}, "no Python"),

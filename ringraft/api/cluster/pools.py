@@ -17,6 +17,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
 from ringraft.duties.pools import Pools
+from ringraft.gpu_models import is_other_vendor
 from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
 from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
@@ -116,7 +117,7 @@ async def _obstacles(call: Call, order: PoolOrder, provider: Provider) -> list[s
     """What would keep a pool from working, as far as that can be known without renting."""
     pool = pool_of(order)
     found = [why] if (why := _duty(call).unreachable(pool.spec.provider)) else []
-    if pool.spec.provider in PAID and not pool.spec.cuda:
+    if pool.spec.provider in PAID and not pool.spec.cuda and not is_other_vendor(pool.spec.gpu):
         found.append("the image's name has no CUDA version, so a host's driver may be too old for it; set cuda")
     with suppress(TimeoutError):
         async with asyncio.timeout(0.9 * call.left_s()):

@@ -695,6 +695,14 @@ class WorkerFaultRecord(Stored):
     """For display only."""
     revisions: Annotated[tuple[tuple[str, bytes], ...], Since(8)] = ()
     """(id, checksum of its code and parameters) of those ``items`` that belong to a registered game."""
+    setup_log_ms: Annotated[int | None, Since(10)] = None
+    """When the newest setup failed that counts by itself."""
+    shared_failures: Annotated[int, Since(10)] = 0
+    """Those of ``failures`` that only shared such a setup's failure."""
+
+    @property
+    def separate_failures(self) -> int:
+        return self.failures - self.shared_failures
 
 
 @stored("class", key=lambda one: one.key)

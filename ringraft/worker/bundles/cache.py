@@ -128,8 +128,13 @@ class Bundles:
         *,
         bytes_max: int,
         setup_timeout_s: float,
+        running_setup: Callable[[], contextlib.AbstractContextManager[None]],
     ) -> None:
-        """``context`` returns the directory, user and control groups for a run with the given name."""
+        """``context`` returns the directory, user and control groups for a run with the given name.
+
+        Each setup command runs within ``running_setup``.
+        """
+        self._running_setup = running_setup
         self._root = root
         self._staging = staging
         self._context = context
@@ -285,7 +290,8 @@ class Bundles:
                 output.note(f"setup: {shlex.join(setup.command)}")
                 begun = len(build.output)
                 context = replace(self._context(f"setup-{secrets.token_hex(8)}.0"), workdir=entry / CODE)
-                fault = await run_setup(setup, context, output, self._setup_timeout_s)
+                with self._running_setup():
+                    fault = await run_setup(setup, context, output, self._setup_timeout_s)
                 printed = build.output[begun if len(build.output) < OUTPUT_KEPT_BYTES else 0 :]
                 output.note(f"setup: {fault or 'done'}")
             if fault is not None:

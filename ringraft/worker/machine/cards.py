@@ -2,8 +2,10 @@
 
 CUDA is tried before a card is first offered, after a program has failed on it, and while a program leaves it idle.
 
-In a container NVML names processes by the host's ids, so it cannot tell whose memory fills a card. The memory counts
-as another process's if it stays in use while no program of this worker is on the card.
+In a container NVML names processes by the host's ids, so it cannot tell whose memory fills a card. Nor is its count of
+used memory the same as what programs cannot get: it includes the driver's reserve, all that Windows manages under WSL,
+and the operating system's caches where the card is a NUMA node, as in a GH200. So the count only raises a suspicion. A
+card is withdrawn if, while no program or setup of this worker may be on it, a test cannot get its memory either.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from ringraft.worker.machine.cuda import Cuda
 from ringraft.worker.machine.gpu_detection import Detection
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import HYSTERESIS, Health
+from ringraft.worker.machine.nvml import GIB
 
 logger = logging.getLogger(__name__)
 
@@ -52,6 +55,9 @@ class _Card:
     tried_s: float | None = None
     cuda_fault: str | None = None
     is_filled: bool = False
+    is_miscounted: bool = False
+    """A test got the memory that NVML counts as used. It is repeated only after a failure, as it could cause one."""
+    memory_tried_s: float = 0.0
     useless_since_s: float | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -133,6 +139,7 @@ class Cards:
                 break
             self._idle.end_idle(name)
             await self._settle()
+        self._cards[name].is_miscounted = False
         await self._check_memory(name)
         if self._fault(name) is None:
             await self._try_cuda(name, with_memory=not self._has_program(name))
@@ -140,11 +147,28 @@ class Cards:
     async def _check_memory(self, name: str) -> None:
         card = self._cards[name]
         if not self._is_full(name):
-            card.is_filled = False
-        elif not card.is_filled and not self._has_program(name):
-            starts = self._gpus.starts_on(name)
-            await self._settle()
-            card.is_filled |= self._is_full(name) and starts == self._gpus.starts_on(name)
+            card.is_filled = card.is_miscounted = False
+            return
+        is_known = card.is_filled and self._clock.monotonic_s() - card.memory_tried_s < TRY_AGAIN_S
+        if is_known or card.is_miscounted or self._has_program(name):
+            return
+        starts = self._gpus.starts_on(name)
+        await self._settle()
+        async with card.lock:
+            if card.is_miscounted or not self._is_full(name) or starts != self._gpus.starts_on(name):
+                return
+            has_memory = await self._can_get_memory(name)
+        card.memory_tried_s = self._clock.monotonic_s()
+        if starts == self._gpus.starts_on(name):
+            card.is_miscounted, card.is_filled = has_memory, not has_memory
+
+    async def _can_get_memory(self, name: str) -> bool:
+        """Whether a program gets the part of a full card that others may not hold. Without tests, the count decides."""
+        vram_gb, most = self._health.detection.gpus[name].vram_gb, self._config.gpu_foreign_percent_max
+        if not self._config.gpu_try_cuda or vram_gb is None or most is None:
+            return False
+        wanted_bytes = int(vram_gb * GIB * (100 - most) / 100)
+        return await self._cuda.fault(name, with_memory=True, wanted_bytes=wanted_bytes) is None
 
     async def _settle(self) -> None:
         await asyncio.sleep(SETTLE_S)

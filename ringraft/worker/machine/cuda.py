@@ -26,14 +26,17 @@ class Cuda:
         self._killed: dict[str, asyncio.subprocess.Process] = {}
         self._turns = asyncio.Semaphore(AT_ONCE)
 
-    async def fault(self, card: str, *, with_memory: bool) -> str | None:
+    async def fault(self, card: str, *, with_memory: bool, wanted_bytes: int = 0) -> str | None:
         """Why CUDA does not work on the card with this id, or None.
 
-        Without ``with_memory`` it takes nothing from a program that runs there, and causes no load.
+        Without ``with_memory`` it takes nothing from a program that runs there, and causes no load. With it,
+        it must get ``wanted_bytes``.
         """
         if card in self._killed and self._killed[card].returncode is None:
             return HANGS
-        arguments = ["-I", "-S", cuda_program.__file__, *([cuda_program.WITH_MEMORY] if with_memory else [])]
+        arguments = ["-I", "-S", cuda_program.__file__]
+        if with_memory:
+            arguments += [cuda_program.WITH_MEMORY, str(wanted_bytes)]
         async with self._turns:
             try:
                 process = await asyncio.create_subprocess_exec(

@@ -11,7 +11,10 @@ from typing import Final
 
 LIBRARY: Final = "libcuda.so.1"
 WITH_MEMORY: Final = "memory"
-"""With this argument it also makes a context, lets the card fill some memory, and reads that back."""
+"""With this argument it also makes a context, lets the card fill some memory, and reads that back.
+
+A number of bytes may follow, which it must get in one piece. So it takes nothing if less is free.
+"""
 BYTES, PATTERN = 1 << 20, 0xA5
 HINTS: Final = {
     46: "another process has it in exclusive mode",
@@ -48,7 +51,8 @@ def main() -> None:
     size, copy = ctypes.c_size_t(BYTES), ctypes.create_string_buffer(BYTES)
     call("cuDevicePrimaryCtxRetain", ctypes.byref(context), device)
     call("cuCtxSetCurrent", context)
-    call("cuMemAlloc_v2", ctypes.byref(address), size)
+    wanted_bytes = max([BYTES, *map(int, sys.argv[2:])])
+    call("cuMemAlloc_v2", ctypes.byref(address), ctypes.c_size_t(wanted_bytes))
     call("cuMemsetD8_v2", address, ctypes.c_ubyte(PATTERN), size)
     call("cuMemcpyDtoH_v2", copy, address, size)
     if copy.raw != bytes([PATTERN]) * BYTES:

@@ -16,8 +16,6 @@ from ringraft.worker.machine.nvml import Device, Gpu
 
 GPUS_MAX: Final = 64
 """Maximum GPUs that the API accepts for one node."""
-OTHER_VENDOR: Final = re.compile(r"amd|radeon|instinct|intel|apple|^mi\d", re.IGNORECASE)
-"""Names of GPUs that NVML does not list."""
 SAME_MEMORY_GB: Final = 1.0
 
 
@@ -50,7 +48,7 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
     unavailable.
     """
     named = [Gpu(gpu["name"], vram_gb=gpu.get("vram_gb")) for gpu in capabilities.get("gpus") or ()]
-    if "gpus" in capabilities and all(OTHER_VENDOR.search(gpu.name) for gpu in named):
+    if "gpus" in capabilities and all(gpu_models.is_other_vendor(gpu.name) for gpu in named):
         return _unchecked(named)
     try:
         found = _visible(nvml_process.SHARED.devices())

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -50,6 +51,7 @@ class Gpus:
         self._holds: dict[int, Hold] = {}
         self._programs: dict[int, Sequence[str] | None] = {}
         """The GPUs that each running program sees, by token. None means all."""
+        self._setups = 0
         self._starts: Counter[str | None] = Counter()
         self._ever_offered: set[str] = set()
         self._freed = asyncio.Event()
@@ -148,9 +150,19 @@ class Gpus:
     def end_program(self, token: int) -> None:
         self._programs.pop(token, None)
 
+    @contextmanager
+    def running_setup(self) -> Iterator[None]:
+        """Note that a bundle's setup runs. It sees every GPU, and may try them."""
+        self._starts[None] += 1
+        self._setups += 1
+        try:
+            yield
+        finally:
+            self._setups -= 1
+
     def has_program(self, name: str) -> bool:
-        """Whether a running program may be using a GPU."""
-        return any(visible is None or name in visible for visible in self._programs.values())
+        """Whether a running program or setup may be using a GPU."""
+        return self._setups > 0 or any(visible is None or name in visible for visible in self._programs.values())
 
     def starts_on(self, name: str) -> int:
         """How many programs have started that could use a GPU."""

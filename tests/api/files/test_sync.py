@@ -27,7 +27,8 @@ from ringraft.data.plan import Plan
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_references import referenced
-from ringraft.state.commands import Add, Configure, PinFile
+from ringraft.problems.files import replication
+from ringraft.state.commands import Add, Configure, PinFile, RegisterNode
 from ringraft.state.model import Command, NewItem
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
 from tests.api.files.content import DATA, sha256, store_file
@@ -106,6 +107,24 @@ def age(cluster: Cluster, name: str, days_s: float = OLD_S) -> None:
         path = cluster.nodes[node_id].files.store.path(name)
         came_s = path.stat().st_mtime - days_s
         os.utime(path, (came_s, came_s))
+
+
+@pytest.mark.parametrize(("name", "advice"), [("trial-1", []), ("w1", ["start w1, or see ringraft data status"])])
+async def test_nobody_is_advised_to_start_a_machine_that_its_pool_has_deleted(name, advice) -> None:
+    cluster = Cluster()
+    try:
+        node = await cluster.announcing("n1")
+        cluster.lead("n1")
+        cluster.form()
+        labels = msgpack.packb({"labels": {"pool": "trial"}})
+        cluster.append(Command(RegisterNode(name, 1, ("worker",), None, labels, (), "1")))
+        await node.replicator.take({"node_id": name, "is_all": True, "room_bytes": 1 << 40, "files": []})
+        files = [{"sha256": sha256(DATA), "size_bytes": len(DATA), "age_s": 60}]
+        await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": files})
+        await node.replicator.carry_out(collect_garbage=False)
+        assert [problem.fix for problem in replication(node.replicator.status())] == advice
+    finally:
+        await cluster.close()
 
 
 async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster, tmp_path: Path) -> None:

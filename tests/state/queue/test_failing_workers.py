@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.queue.decide.retries import CHECK_MS, GIVEN_BACK_MAX, WAIT_MS_MAX
+from ringraft.state.queue.scheduling.suspension import explanation
 from ringraft.state.waiting import explain
 from tests.breadth import examples
 from tests.state.support import Queue, create, new_item, restored
@@ -240,3 +241,20 @@ def test_a_training_that_loses_every_machine_after_a_checkpoint_ends_at_the_boun
     assert (runs, fleet.item("a")["state"]) == (GIVEN_BACK_MAX + 3, "FAILED")
     fleet.done(ops.Retry("a"))
     assert "attempts_given_back" not in fleet.item("a")
+
+
+@pytest.mark.parametrize(("setups", "taken_out"), [(1, set()), (2, set()), (3, {"fresh"})])
+def test_one_failed_setup_is_one_failure_however_many_items_waited_for_it(setups, taken_out):
+    fleet = Fleet(["fresh", "good"], slots=9)
+    for setup in range(setups):
+        fleet.done(ops.Tick(), 61_000)
+        for number in range(9):
+            fleet.done(ops.Add(new_item(f"a{setup}-{number}", requirements=msgpack.packb({"code": True}))))
+        for item in fleet.claim("fresh", 9):
+            fleet.done(ops.Fail(item["work_id"], item["lease"]["token"], "the setup failed: apt is locked", True))
+        fleet.names = ["good"]
+        fleet.run(60, 1000, fleet.is_done)
+        assert set(fleet.states().values()) == {"COMPLETED"}
+    assert fleet.taken_out() == taken_out
+    assert explanation(fleet.machine.tables.worker_faults["fresh", "selfplay"]).startswith(f"{setups} selfplay")
+    restored(fleet)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import subprocess
+import sys
 from contextlib import closing
 from dataclasses import replace
 from unittest import mock
@@ -11,7 +12,10 @@ from unittest import mock
 import pytest
 
 from chaos.providers.driver import COMPILER, NVML, Driver, GpuFault, build
+from ringraft.base.bundle import pack
+from ringraft.data.store import Store
 from ringraft.node.load import Load
+from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.machine import cards, cuda, health, nvml, nvml_process
 from ringraft.worker.machine.gpu_detection import detect
 from tests.waiting import eventually, until
@@ -113,6 +117,34 @@ async def test_a_faulty_card_is_not_offered_until_it_works(make, cluster, driver
     monkeypatch.setattr(cards, "TRY_AGAIN_S", 0)
     await until(lambda: offered(cluster) == [1, 2])
     assert worker.gpu_faults == []
+
+
+async def test_a_card_that_only_looks_full_is_offered_and_its_memory_is_tested_once(make, cluster, driver):
+    driver.set(GpuFault.MISCOUNTED)
+    worker = make(CONFIG)
+    with mock.patch.object(cuda.Cuda, "fault", autospec=True, side_effect=cuda.Cuda.fault) as tests:
+        await worker.start()
+        await until(lambda: offered(cluster))
+        for _ in range(3):
+            await worker._node.cards.review()
+    assert [call.kwargs["wanted_bytes"] for call in tests.mock_calls if "wanted_bytes" in call.kwargs] == [12 << 30]
+    assert offered(cluster) == [2] and worker.gpu_faults == []
+
+
+async def test_a_setup_that_uses_a_card_is_no_foreign_process(make, cluster, driver, tmp_path):
+    (tmp_path / "game").mkdir()
+    (tmp_path / "game" / "main.py").touch()
+    pack(tmp_path / "game", tmp_path / "bundle.tar")
+    bundle = Store(tmp_path / "data" / "files", free_bytes_min=0).keep(tmp_path / "bundle.tar").sha256
+    setup = Setup((sys.executable, str(HERE / "gpu_program.py"), "600"), driver.environment)
+    stage = Executor("stage", entry_point="gpu_program:task", setup=lambda directory: setup)
+    worker = make(replace(CONFIG, allow_code=True), built_in=Executors(offered={}, bundled={"stage": stage}))
+    await worker.start()
+    await until(lambda: offered(cluster))
+    cluster.add("a", "stage", requirements=ONE_GPU, game={"name": "nim", "version": 1, "bundle": bundle})
+    await until(lambda: worker._node.health.detection.gpus[driver.uuids[0]].percent)
+    await worker._node.cards.review()
+    assert worker.gpu_faults == [] and offered(cluster) == [2]
 
 
 async def test_cuda_that_hangs_or_is_missing_is_a_fault(driver, monkeypatch, tmp_path):

@@ -21,7 +21,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide import retries
 from ringraft.state.queue.decide.item import after_failed_attempt
 from ringraft.state.queue.decision import EntryContext, PendingEvent, RecordId
-from ringraft.state.queue.records import Item, WorkerFaultRecord
+from ringraft.state.queue.records import Item, WorkerFaultRecord, needs_code
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.queue.scheduling.suspension import FAILURES_MIN, explanation, suspension_of
 from ringraft.state.queue.tables import QueueTables
@@ -36,6 +36,9 @@ PAUSE_FIRST_MS, PAUSE_MS_MAX = 300_000, 3_600_000
 ERROR_CHARS_MAX = 200
 REVISIONS_SINCE = 8
 REVISION_BYTES = 4
+SETUPS_SINCE = 10
+ONE_SETUP_MS = 60_000
+"""The items that cannot start on a worker within this time are one failure. All that wait for a setup fail with it."""
 
 
 class Effects:
@@ -89,6 +92,11 @@ class Effects:
         if tables.version >= REVISIONS_SINCE:
             revisions = dict(known.revisions) | {spec.id: _revision(item)}
             record = replace(record, revisions=tuple((one, revisions[one]) for one, _ in items if revisions.get(one)))
+        if tables.version >= SETUPS_SINCE and _failed_in_setup(item):
+            if record.setup_log_ms is not None and at.log_ms - record.setup_log_ms < ONE_SETUP_MS:
+                record = replace(record, shared_failures=record.shared_failures + 1)
+            else:
+                record = replace(record, setup_log_ms=at.log_ms)
         self._put(record)
         if has_others and _is_proven(record) and at.log_ms >= record.until_log_ms:
             self._suspend(record)
@@ -148,7 +156,14 @@ class Effects:
 
 
 def _is_proven(record: WorkerFaultRecord) -> bool:
-    return len(record.items) >= FAILURES_MIN and record.proofs >= PROOFS_MIN
+    return min(len(record.items), record.separate_failures) >= FAILURES_MIN and record.proofs >= PROOFS_MIN
+
+
+def _failed_in_setup(item: Item) -> bool:
+    """Whether an item with uploaded code has failed before its start."""
+    new = item.spec.new
+    has_code = new.game is not None or needs_code(new.requirements)
+    return has_code and item.grant is not None and item.grant.started_log_ms is None
 
 
 def _revision(item: Item) -> bytes:

@@ -46,6 +46,6 @@ def keeps_failing(tables: QueueTables, node_id: str, work_type: str, campaign_id
 
 def explanation(record: WorkerFaultRecord) -> str:
     return (
-        f"{record.failures} {record.work_type} attempts in a row failed on {record.node_id}, "
+        f"{record.separate_failures} {record.work_type} attempts in a row failed on {record.node_id}, "
         f"and the same work succeeds elsewhere: {record.error}"
     )
