@@ -20,9 +20,11 @@ from ringraft.base import packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
 from ringraft.games import command, manifest, unread
+from ringraft.games.description import why_fixed
 from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
+from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
@@ -97,6 +99,7 @@ def plan(task: Task, note: Note) -> Result:
     if name not in game.stages:
         raise ArgumentError(f"{task.work_type} needs the stage {name}; add it to the {FILE_NAME} of {game.name}")
     config = {key: value for key, value in task.config.items() if value is not None}
+    game = _on_board(game, config)
     players = config.get("num_players", game.players[0])
     if players not in game.players:
         raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
@@ -109,7 +112,25 @@ def plan(task: Task, note: Note) -> Result:
         result[UNREAD_INPUTS] = roles
         for role in roles:
             note(f"warning: {unread.warning(name, item.stage, role)}")
-    return stored(result | {"board_type": game.name, "num_players": players, "seed": item.seed}, note)
+    return stored(result | {"board_type": game.board_type, "num_players": players, "seed": item.seed}, note)
+
+
+def _on_board(game: Manifest, config: Mapping[str, Any]) -> Manifest:
+    """Return the game on the board that an item names, if it names one. Raises ArgumentError."""
+    board, given = config.get("board_type", "").partition(BOARD_SEPARATOR)[2], config.get("params", {})
+    if not board:
+        if missing := sorted(game.board_params - game.params.keys() - given.keys()):
+            fix = f"give it a default under params in {FILE_NAME}, or play on one of {', '.join(game.boards)}"
+            raise ArgumentError(f"/config/board_type: names no board, so {missing[0]} has no value; {fix}")
+        return game
+    if board not in game.boards:
+        raise ArgumentError(
+            f"/config/board_type: this version of {game.name} has no board {board}; add it to {FILE_NAME}"
+        )
+    game = game.on_board(board)
+    if fixed := sorted(game.board_params.intersection(given)):
+        raise ArgumentError(f"/config/params: {why_fixed(game.board_type, fixed[0])}")
+    return game
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ringraft.games import check
 from ringraft.games.manifest import BOARDS_MAX, ManifestError, parse
 
 GAME = """\
@@ -36,3 +37,31 @@ def test_a_board_replaces_the_defaults_that_it_names():
 def test_a_wrong_board_is_named(boards, expected):
     with pytest.raises(ManifestError, match=expected):
         parse(f"{GAME}boards: {boards}\n".encode())
+
+
+def checked(directory, text, **options):
+    """The report of ``game check``, and what each self-play has printed."""
+    (directory / "game.yaml").write_text(text)
+    (directory / "play.sh").write_text('echo "$1 $2 $3"; echo $5 > "$6/games"')
+    output = bytearray()
+    report = check.check(directory, check.Options(lambda name: None, output.extend, **options))
+    return report, output.decode().splitlines()
+
+
+def test_the_check_plays_each_board_with_each_number_of_players(tmp_path):
+    report, played = checked(tmp_path, f"{GAME}{BOARDS}players: [2, 3]\n")
+    assert report.ok and not report.warnings
+    assert played == ["hex 07 2", "hex 07 3", "square 8 2", "square 8 3"]
+    assert report.steps[-1].name == "selfplay (square8, 3 players)"
+    assert report.steps[-1].result["board_type"] == "discs.square8"
+
+
+def test_the_check_warns_of_a_stage_that_cannot_tell_two_boards_apart(tmp_path):
+    report, played = checked(tmp_path, GAME + "boards: {a: {size: 8, walls: 1}, b: {size: 8, walls: 2}}", boards=["b"])
+    assert played == ["square 8 2"]
+    assert [one for one in report.warnings if "selfplay.command is the same on the boards a and b" in one]
+
+
+def test_a_stage_refuses_a_parameter_of_the_boards(tmp_path):
+    report, _ = checked(tmp_path, GAME + BOARDS, boards=["square8"], params={"shape": "hex"})
+    assert not report.ok and "shape is fixed on the board discs.square8" in report.steps[-1].detail
