@@ -251,7 +251,8 @@ async def collapses(run):
     await toy.start(on_collapse="rollback")
     good = await toy.collapse()
     yield listed(run, "rolled_back")
-    await toy.collapse(good + 3)
+    toy.gain = -10
+    await toy.collapse(good + 4)
     yield listed(run, "models_collapsed")
     assert not toy.problems
 
@@ -265,7 +266,7 @@ async def plateaus(run):
     yield listed(run, "gate_rejects")
     await toy.set(on_plateau="pause")
     await run.post("/loop/resume", id=toy.id)
-    await toy.until(25)
+    await toy.until(35)
     yield listed(run, "not_improving")
     await toy.set(budget=0.25, on_plateau="warn")
     await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
