@@ -200,6 +200,26 @@ class Cost(TypedDict):
     unpriced_share: float
 
 
+class RunSummary(Cost):
+    config: str
+    loop: str | None
+    state: str | None
+    generations: int
+    best_generation: int | None
+    elo: float | None
+    error: float | None
+    is_provisional: bool
+    verdict: Verdict
+    running_items: int
+    share: float | None
+    item_hours: float
+
+
+class RunSummaries(TypedDict):
+    items: list[RunSummary]
+    others: list[str]
+
+
 class Experiment(Cost):
     name: str
     config: str

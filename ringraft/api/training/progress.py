@@ -15,7 +15,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
 from ringraft.games.arguments import GENERATION
 from ringraft.responses.parts import Items
-from ringraft.responses.ratings import ActiveConfig, Progress
+from ringraft.responses.ratings import ActiveConfig, Progress, RunSummaries
 from ringraft.responses.training import NamedModel
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
@@ -26,6 +26,8 @@ from ringraft.training.history.progress import games_by_minute, last_activity
 from ringraft.training.history.results import WAITED_AGENTS_MAX
 
 SPAN_S = 86_400
+RUNS_MAX = 48
+"""The most runs in one summary. Each costs as much as its own progress."""
 AGE_DOC = f"Above {WAITED_AGENTS_MAX:,} rated agents, the ratings may lack the results of the last `ratings_age_s`."
 
 
@@ -33,6 +35,23 @@ async def configs(call: Call) -> Items[ActiveConfig]:
     await call.node.replica.wait_archived()
     times = await call.node.archive.read(last_activity)
     return {"items": overview.active_configs(call.node.replica.machine.tables, times)}
+
+
+async def summarize_runs(call: Call) -> RunSummaries:
+    await call.node.replica.wait_archived()
+    times = await call.node.archive.read(last_activity)
+    keys = overview.active_runs(call.node.replica.machine.tables, times)
+    keys_by_variant: dict[str, list[str]] = {}
+    for key in sorted(keys[:RUNS_MAX]):
+        keys_by_variant.setdefault(key.partition(SEPARATOR)[0], []).append(key)
+    judged = []
+    for variant, own in keys_by_variant.items():
+        for key, line in zip(own, await lines_of(call.node, variant, own), strict=True):
+            judged.append((key, line, await asyncio.to_thread(verdict_of, line)))
+    # All rows read the state at one moment, so that their shares add up.
+    tables = call.node.replica.machine.tables
+    rows = [overview.summarize_run(tables, key, line, verdict) for key, line, verdict in judged]
+    return {"items": rows, "others": sorted(keys[RUNS_MAX:])}
 
 
 async def line_of(call: Call, key: str) -> Line:
@@ -89,6 +108,13 @@ def routes() -> list[Route]:
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               answers=[Answer(200, "Runs with models first, then the most recently active.",
                               Items[ActiveConfig])]),
+        Route("GET", "/training/runs", summarize_runs, (Role.READER,), "Summarize the runs of all variants",
+              "training", problems=("rate_limited",), consistency=Consistency.STALE,
+              doc="`elo` is the rating of the best model, and `verdict` is that of `/training/progress`. `share` is "
+                  "the run's part of the self-play, trainings and matches that are running now, or null if none "
+                  "is. `item_hours` is the time of all its items so far, and `dollars` their cost. " + AGE_DOC,
+              answers=[Answer(200, f"Up to {RUNS_MAX} runs, sorted by name. Unfinished loops and recent activity "
+                                   "decide which, and `others` names the rest.", RunSummaries)]),
         Route("GET", "/training/generation", generation, (Role.READER,), "Get the model of a generation", "training",
               problems=("not_found",), consistency=Consistency.LINEARIZABLE,
               query={"name": Field(GENERATION, "A generation, as `GAME[:NAME]@N`.", required=True),

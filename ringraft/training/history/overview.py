@@ -7,11 +7,14 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from ringraft.responses.play import PlayStats
-from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, TrainedModel, Verdict
+from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, RunSummary, TrainedModel, Verdict
+from ringraft.state.records import ACTIVE, CostRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.view import rfc3339
+from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
+from ringraft.training.history.comparison import HOUR_MS
+from ringraft.training.history.experiments import keys_of, newest_loop
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import model_of
@@ -38,6 +41,41 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
         (name for name in times if name), key=lambda name: (name in hollow, name not in archived, -times[name], name)
     )
     return [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]
+
+
+def active_runs(tables: Tables, archived: Mapping[str, int]) -> list[str]:
+    """Return the active configs, without the variants that only hold named runs. Unfinished loops come first."""
+    keys = [row["config"] for row in active_configs(tables, archived)]
+    holders = {key.partition(SEPARATOR)[0] for key in keys if SEPARATOR in key}
+    runs = [key for key in keys if key not in holders or key in keys_of(tables, key)]
+    looping = {loop.key for loop in tables.loops.values() if not loop.has_ended}
+    return sorted(runs, key=lambda key: key not in looping)
+
+
+def summarize_run(tables: Tables, key: str, line: Line, verdict: Verdict) -> RunSummary:
+    loop = newest_loop(tables, key)
+    state = None
+    if loop is not None:
+        state = "running" if loop.state == ACTIVE else loop.state.lower()
+    record = tables.costs.get(key) or CostRecord(key, 0)
+    _, priced_ms, unpriced_ms = record.cost
+    running_items = sum(other.holdings for other in tables.costs.values())
+    rating = line.rated.get(line.best or "")
+    return {
+        "config": key,
+        "loop": loop.loop_id if loop else None,
+        "state": state,
+        "generations": max(line.generations.values(), default=0),
+        "best_generation": line.generations.get(line.best or ""),
+        "elo": rating.elo if rating else None,
+        "error": rating.error if rating else None,
+        "is_provisional": rating is not None and rating.is_provisional,
+        "verdict": verdict,
+        "running_items": record.holdings,
+        "share": round(record.holdings / running_items, 4) if running_items else None,
+        "item_hours": round((priced_ms + unpriced_ms) / HOUR_MS, 5),
+        **cost_view(record.cost),
+    }
 
 
 def progress_view(

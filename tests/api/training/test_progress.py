@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ringraft.api.training import progress
 from ringraft.problems.listing import ProblemList
 from ringraft.problems.strength import of_ratings, still_open
 from ringraft.state.model import Purpose
@@ -11,6 +12,7 @@ from ringraft.training.history import lines
 from ringraft.training.history.lines import Verdicts
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, finish, ok
+from tests.api.training import experiments
 
 A, B, C, ELSEWHERE = (digit * 64 for digit in "abcd")
 HEX = {"board_type": "hex5"}
@@ -103,6 +105,35 @@ async def test_a_config_with_a_model_comes_before_one_with_only_newer_games(api)
     api.node.clock.advance_ms(1000)
     await finish(api, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
     assert [one["config"] for one in (await ok(api.get("/training/configs")))["items"]] == ["hex5_2p", "hex8_2p"]
+
+
+async def test_the_summary_of_runs_agrees_with_their_progress_and_shares_out_the_running_items(api, monkeypatch):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "cost_per_hour": 14_400, "slots": 4}
+    await ok(api.post("/nodes/register", worker))
+    for model, opponent in ((A, "random"), (B, A), (C, B)):
+        await experiments.generation(api, "wide", model)
+        await experiments.games(api, model, opponent, 80, 20)
+    [wide] = (await ok(api.get("/training/runs")))["items"]
+    shown = await ok(api.get("/training/progress?config=hex5_2p:wide"))
+    assert (wide["config"], wide["verdict"], wide["elo"]) == (
+        shown["config"],
+        shown["verdict"],
+        shown["models"][2]["elo"],
+    )
+    assert (wide["generations"], wide["dollars"], wide["share"], wide["loop"]) == (3, 6, None, None)
+
+    loop = await ok(api.post("/loop/start", {"board_type": "hex8", "num_players": 2, "endless": True}))
+    await control(api.node)
+    await ok(api.post("/work/add", {"work_type": "training", "config": HEX, "game_dataset": {"name": "wide"}}))
+    for work_type in ("training", "selfplay", "selfplay", "selfplay"):
+        assert (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": [work_type]})))["work"]
+    rows = (await ok(api.get("/training/runs")))["items"]
+    assert [(row["share"], row["loop"], row["state"]) for row in rows] == [
+        (0.25, None, None),
+        (0.75, loop["id"], "running"),
+    ]
+    monkeypatch.setattr(progress, "RUNS_MAX", 1)
+    assert await ok(api.get("/training/runs")) == {"items": rows[1:], "others": ["hex5_2p:wide"]}
 
 
 async def test_an_unknown_config_and_odd_results_give_empty_lists(api):
