@@ -39,6 +39,8 @@ def parse(content: bytes) -> ViewerFile:
         try:
             game = _decode_game(line)
             _check_limits(game)
+            if game.get("style") == "hex":
+                _check_hex_grid(game)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             cause = str(error)[: 2 * TEXT_CHARS_MAX]
             return {"games": games, "fault": f"line {number}: {cause}; see docs/reference/game-records.md"}
@@ -58,6 +60,19 @@ def _check_limits(game: ViewerGame) -> None:
         value = position.get("value") or 0
         if abs(value) > VALUE_MAX:
             raise ValueError(f"moves[{number}].value is {value:g}, and the limit is ±{VALUE_MAX:g}")
+
+
+def _check_hex_grid(game: ViewerGame) -> None:
+    """Raises ValueError. A hex cell is two characters wide, and each row is shifted by one against the row above."""
+    for number, position in enumerate(game["moves"]):
+        offsets = set()
+        for line, row in enumerate(position["board"]):
+            offsets.update((line + column) % 2 for column, character in enumerate(row) if character != " ")
+        if len(offsets) > 1:
+            raise ValueError(
+                f"moves[{number}].board is no hex grid: put a space between the cells, "
+                "and indent each row by one space more or less than the row above"
+            )
 
 
 def _check_count(field: str, count: int, most: int) -> None:

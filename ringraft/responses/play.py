@@ -42,7 +42,7 @@ class ViewerMove(TypedDict):
 class ViewerGame(TypedDict):
     players: list[str]
     result: str
-    style: NotRequired[Literal["cells", "go", "chess", "text"]]
+    style: NotRequired[Literal["cells", "go", "hex", "chess", "text"]]
     moves: list[ViewerMove]
 
 

@@ -3,11 +3,11 @@
 
 import { hrefWith } from "./address.js";
 import { ApiError, get } from "./api.js";
-import { board } from "./board.js";
+import { board, SEAT_COLORS } from "./board.js";
 import { chart } from "./chart.js";
 import { h, render } from "./dom.js";
 import { number } from "./format.js";
-import { card, choices, empty, facts, notice } from "./widgets.js";
+import { badge, card, choices, empty, facts, notice } from "./widgets.js";
 
 /**
  * @typedef {{ board: string[], move?: string | null, value?: number | null }} Move
@@ -15,6 +15,8 @@ import { card, choices, empty, facts, notice } from "./widgets.js";
  * @typedef {{ sha256: string, games: Game[], fault: string | null }} ViewerFile
  */
 
+/** How a match names the seat of the model that it tests. */
+const CANDIDATE = /^candidate\b/i;
 const PAGE_MOVES = 10;
 const STEPS = new Map(
   Object.entries({
@@ -52,24 +54,24 @@ export async function loadViewerFile(sha256) {
 /**
  * @param {ViewerFile} file
  * @param {Record<string, string>} params `game` chooses one of the file's games, from 1
- * @param {unknown} [above] what to show above the board
+ * @param {{ picker?: unknown, candidate?: string }} [options] a control that chooses the file, and who its candidate is
  */
-export function viewerCard({ sha256, games, fault }, params, above) {
+export function viewerCard({ sha256, games, fault }, params, { picker, candidate } = {}) {
   const chosen = games[Number(params.game) - 1] ?? games[0];
   const links = games.map((game, index) => [`Game ${index + 1}`, hrefWith({ game: index + 1 }), game === chosen]);
   return card(
     "Games",
-    { id: "viewer", aside: games.length > 1 && choices("segments", "Games of this file", links) },
-    above,
+    { id: "viewer", aside: picker },
     fault && notice("amber", `Some games cannot be shown: ${fault}`),
     chosen
-      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)}`, spec: chosen })
+      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)}`, spec: { ...chosen, candidate } })
       : empty("No games in this file", "Check the game with ", h("code", "ringraft game check DIR"), "."),
+    games.length > 1 && h("div", choices("segments", "Games of this file", links)),
   );
 }
 
 class GameViewer extends HTMLElement {
-  /** @type {Game} */
+  /** @type {Game & { candidate?: string }} */
   #game = { players: [], result: "", moves: [] };
   /** The move that is shown. A game opens at its end. */
   #at = Infinity;
@@ -101,15 +103,16 @@ class GameViewer extends HTMLElement {
     const { players, result, style = "cells", moves } = this.#game;
     const at = Math.max(0, Math.min(moves.length - 1, wanted));
     const { board: rows, move, value } = moves[at];
+    const look = { style, players: players.length };
     this.#at = at;
     render(
       this,
-      h("div.board-side", board(rows, moves[at - 1]?.board ?? rows, style), this.#controls()),
+      h("div.board-side", board(rows, moves[at - 1]?.board ?? rows, look), this.#controls()),
       h(
         "div.stack",
         facts(
           ["Move", h("b", { id: "move", role: "status" }, `${at} of ${moves.length - 1}`, move && `: ${move}`)],
-          ["Players", players.map((player) => h("div", player))],
+          ["Players", players.map((_, seat) => this.#player(seat))],
           ["Result", result],
           this.#hasValues() && ["Value", `${number(value)} for the first player`],
         ),
@@ -120,6 +123,18 @@ class GameViewer extends HTMLElement {
     // render() does not set the value of an input that has the focus.
     const slider = this.querySelector("input");
     if (slider) slider.valueAsNumber = at;
+  }
+
+  /** @param {number} seat */
+  #player(seat) {
+    const { players, style, candidate } = this.#game;
+    const stoneColor = players.length > 2 && style !== "text" && SEAT_COLORS[seat];
+    return h(
+      "div.beside.player",
+      stoneColor && h("span.stone", { class: stoneColor }, seat + 1),
+      players[seat],
+      candidate && CANDIDATE.test(players[seat]) && badge(candidate, "blue"),
+    );
   }
 
   #hasValues() {

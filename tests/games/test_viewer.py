@@ -22,6 +22,8 @@ def test_a_byte_order_mark_blank_lines_and_unknown_fields_are_ignored():
         ({"result": 1}, "result"),
         ({"result": "x" * 129}, "result has a text of 129"),
         ({"style": "url(x)"}, "style"),
+        ({"style": "hex"}, "moves[0].board is no hex grid"),
+        ({"style": "hex", "moves": [{"board": [". .", ". ."]}]}, "indent each row"),
         ({"moves": [{"board": ["."]}] * 2001}, "moves has 2001"),
         ({"moves": [{"board": "X."}]}, "moves[0].board"),
         ({"moves": [{"board": ["."] * 65}]}, "moves[0].board has 65"),
@@ -32,6 +34,12 @@ def test_a_byte_order_mark_blank_lines_and_unknown_fields_are_ignored():
 def test_a_fault_names_its_line_and_field_and_leaves_the_earlier_games(change, named):
     found = viewer.parse(LINE + json.dumps(GAME | change).encode())
     assert found["games"] == [GAME] and "line 2" in found["fault"] and named in found["fault"]
+
+
+@pytest.mark.parametrize("rows", [[" X .", ". O .", " . ."], [". .", " . .", "  . ."], [".   .", "", "  ."]])
+def test_a_hex_board_may_have_any_outline_and_holes(rows):
+    game = GAME | {"style": "hex", "moves": [{"board": rows}]}
+    assert viewer.parse(json.dumps(game).encode()) == {"games": [game], "fault": None}
 
 
 @pytest.mark.parametrize("content", [b"\x00\xff", b'{"result": "\xff"}', b'{"x":' + b"[" * 50_000], ids=len)

@@ -1,7 +1,7 @@
 // @ts-check
 // Generation: one model with its games, rating, statistics and settings.
 
-import { href, hrefWith } from "../address.js";
+import { href, setParams } from "../address.js";
 import { get, optional } from "../api.js";
 import { trainingLink } from "../branches.js";
 import { generationHref } from "../curves.js";
@@ -12,7 +12,6 @@ import { loadViewerFile, viewerCard } from "../viewer.js";
 import {
   badge,
   card,
-  choices,
   command,
   empty,
   facts,
@@ -101,11 +100,7 @@ export function view(loaded, { path: [, config, given], params }) {
   const previous = neighbours.find((row) => row.generation < generation);
   const next = neighbours.find((row) => row.generation > generation);
   const badges = [details?.is_best && badge("Best", "green"), details?.is_abandoned && badge("Abandoned", "amber")];
-  const links = viewable.map((file, index) => [
-    [muted(index + 1), sourceOf(file)],
-    hrefWith({ file: file.sha256, game: null }),
-    file === chosen,
-  ]);
+  const candidate = chosen?.stage === "match" ? `Generation ${generation}` : undefined;
   return [
     h(
       "div",
@@ -119,10 +114,24 @@ export function view(loaded, { path: [, config, given], params }) {
       heading([`Generation ${generation}`, badges], step("Previous", previous), step("Next", next)),
     ),
     details?.changes.map((change) => notice("violet", `Changed for this generation: ${change.text}`)),
-    shown ? viewerCard(shown, params, choices("chips", "Files of games", links)) : noGamesCard(),
+    shown ? viewerCard(shown, params, { picker: filePicker(viewable, shown.sha256), candidate }) : noGamesCard(),
     details && [summaryCard(details), h("div.grid.auto", originCard(details), settingsCard(details))],
     files.length > 0 && recordsCard(files, `${config}@${generation}`),
   ];
+}
+
+/**
+ * @param {RecordFile[]} files
+ * @param {string} value the SHA-256 of the file that is shown
+ */
+function filePicker(files, value) {
+  /** @param {{ target: HTMLSelectElement }} event */
+  const onchange = ({ target }) => setParams({ file: target.value, game: null });
+  return h(
+    "select",
+    { "aria-label": "Files of games", value, onchange },
+    files.map((file, index) => h("option", { value: file.sha256 }, `${index + 1}. ${sourceOf(file)}`)),
+  );
 }
 
 /** @param {Source} source */
