@@ -62,7 +62,7 @@ TIERS = {
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
         "pools/providers/test_slurm.py", "ops", "games/test_check.py", "games/test_examples.py",
-        "pools/test_real_faults.py", "worker/test_not_root.py",
+        "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",
         "training/builtin/test_learning.py", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",

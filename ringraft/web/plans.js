@@ -5,13 +5,20 @@ import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { count, hundredths, NONE, plural, record, shortHash, signed, words } from "./format.js";
-import { badge, muted, table } from "./widgets.js";
+import { badge, muted, notice, table } from "./widgets.js";
 
 const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
 const LISTED_MAX = 30;
 /** Listing costs the node several reads for each plan, so a list is reused for this long. */
 const LIST_KEPT_MS = 8000;
-const DECISION_COLORS = { better: "green", not_better: "red", undecided: "amber" };
+/** The words and colours of a sequential test's decisions. */
+const TEST_DECISIONS = {
+  better: ["Better", "green"],
+  not_better: ["Not better", "red"],
+  undecided: ["Undecided", "amber"],
+};
+/** A collapse check's candidate is an earlier model, so passing it is the bad news. */
+const CHECK_DECISIONS = { ...TEST_DECISIONS, better: ["Collapsed", "red"], not_better: ["No collapse", "green"] };
 const STATE_COLORS = { running: "blue", done: "green", failed: "red", cancelled: "gray" };
 
 /** Gauntlets that are done do not change, so they are loaded once. */
@@ -20,21 +27,42 @@ let listed = { plans: [], atMs: -Infinity };
 
 export const isRunning = (plan) => !["done", "failed", "cancelled"].includes(plan.state);
 
+export const isCheck = (id) => /^loop-[0-9a-f]{12}\.g\d+\.check$/.test(id);
+const decisionsOf = (id) => (isCheck(id) ? CHECK_DECISIONS : TEST_DECISIONS);
+
 /** The API calls every such plan a gauntlet. Only those that a user started have that word in their id. */
 export function kindName({ kind, id }) {
   if (kind !== "gauntlet" || id.startsWith("gauntlet-")) return PLAN_KINDS[kind];
+  if (isCheck(id)) return "Collapse check";
   return id.startsWith("match-") ? "Match" : "Gate";
 }
 
 export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);
 
 /** A badge with the plan's state, or with the decision of a finished gauntlet. */
-export function planBadge({ state, decision, passed }) {
-  if (state === "done" && decision) return passed ? badge("Passed", "green") : decisionBadge(decision);
-  return badge(words(state), STATE_COLORS[state] ?? "amber");
+export function planBadge({ id, state, decision = null, passed = false }) {
+  if (state !== "done" || !decision) return badge(words(state), STATE_COLORS[state] ?? "amber");
+  return passed && !isCheck(id) ? badge("Passed", "green") : decisionBadge(id, decision);
 }
 
-const decisionBadge = (decision) => badge(words(decision), DECISION_COLORS[decision]);
+function decisionBadge(id, decision) {
+  const [text, color] = decisionsOf(id)[decision] ?? [words(decision)];
+  return badge(text, color);
+}
+
+/** The model that a gauntlet judges. A check's newest one is its first opponent. */
+export const judgedBy = (gauntlet) => (isCheck(gauntlet.id) ? gauntlet.opponents?.[0]?.opponent : gauntlet.candidate);
+
+/** Returns a function that names an agent by its generation, if it is one of `models`. */
+export function namerOf(models = []) {
+  const generations = new Map(models.map((model) => [model.model, `Generation ${model.generation}`]));
+  return (agent) => generations.get(String(agent).split("@")[0]) ?? shortHash(agent);
+}
+
+/** A plan's warning, with names in place of the hashes of models. */
+export function warningNotice({ warning }, nameOf) {
+  return warning && notice("amber", `Warning: ${String(warning).replace(/\b[0-9a-f]{64}\b/g, nameOf)}`);
+}
 
 /** The variant or the experiment of a plan. */
 export const configOf = (plan) =>
@@ -80,9 +108,10 @@ export async function loadGauntlet(id) {
 }
 
 /** A gauge of the log-likelihood ratio, between the two bounds at which the sequential test stops. */
-export function testGauge(llr, [low, high]) {
+export function testGauge(llr, [low, high], decisions = TEST_DECISIONS) {
   const position = (value) => 100 * Math.max(0, Math.min(1, (value - low) / (high - low)));
   const [left, right] = [position(0), position(llr)].sort((a, b) => a - b);
+  const [, color] = llr < 0 ? decisions.not_better : decisions.better;
   const label = `Log-likelihood ratio ${hundredths(llr)}; the test stops at ${hundredths(low)} and ${hundredths(high)}`;
   return h(
     "span.gauge",
@@ -90,7 +119,7 @@ export function testGauge(llr, [low, high]) {
     muted(hundredths(low)),
     h(
       "span.track",
-      h("span", { class: llr < 0 ? "red" : "green", style: { left: `${left}%`, width: `${right - left}%` } }),
+      h("span", { class: color, style: { left: `${left}%`, width: `${right - left}%` } }),
       h("i", { style: { left: `${position(0)}%` } }),
     ),
     muted(hundredths(high)),
@@ -99,17 +128,26 @@ export function testGauge(llr, [low, high]) {
 
 /** A table of a gauntlet's results by opponent. `nameOf` gives an agent's display name. */
 export function opponentsTable(gauntlet, nameOf = shortHash) {
-  const elo = ({ games, elo: { value, low, high } }) =>
-    games ? [h("b", signed(value)), h("span.muted.wide", ` (${signed(low)} to ${signed(high)})`)] : NONE;
+  const { id, candidate } = gauntlet;
+  const interval = (value, low, high) => [
+    h("b", signed(value)),
+    h("span.muted.wide", ` (${signed(low)} to ${signed(high)})`),
+  ];
+  // A check is shown from the side of the models that may have fallen.
+  const elo = ({ games, elo: { value, low, high } }) => {
+    if (!games) return NONE;
+    return isCheck(id) ? interval(-value, -high, -low) : interval(value, low, high);
+  };
+  const results = (one) => record(isCheck(id) ? { ...one, wins: one.losses, losses: one.wins } : one);
   return table(
     `Opponents in ${gauntlet.id}`,
     [
-      ["Opponent", (one) => nameOf(one.opponent)],
-      ["Decision", (one) => decisionBadge(one.decision)],
+      [isCheck(id) ? `Against ${nameOf(candidate)}` : "Opponent", (one) => nameOf(one.opponent)],
+      ["Decision", (one) => decisionBadge(id, one.decision)],
       ["LLR", (one) => hundredths(one.llr), "number"],
-      ["Test", (one) => testGauge(one.llr, one.bounds), "wide"],
+      ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide"],
       ["Elo", elo, "number"],
-      ["W / D / L", record, "number wide"],
+      ["W / D / L", results, "number wide"],
       ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],
     ],
     gauntlet.opponents ?? [],
@@ -127,19 +165,18 @@ export function testChart(gauntlet, nameOf = shortHash) {
   );
   const x = [...new Set(paths.flatMap((path) => [...path.keys()]))].sort((a, b) => a - b);
   const [low, high] = opponents[0].bounds;
+  const level = (y, [text, color]) => ({ y, label: text.toLowerCase(), color });
+  const decisions = decisionsOf(gauntlet.id);
   return chart({
     label: `Sequential test of ${gauntlet.id}`,
     xLabel: "Games",
     x,
     series: opponents.map(({ opponent }, index) => ({
-      label: `LLR against ${nameOf(opponent)}`,
+      label: isCheck(gauntlet.id) ? `LLR that ${nameOf(opponent)} fell` : `LLR against ${nameOf(opponent)}`,
       style: "marked",
       color: ["blue", "violet", "cyan", "amber"][index % 4],
       values: x.map((games) => paths[index].get(games) ?? null),
     })),
-    levels: [
-      { y: high, label: "better", color: "green" },
-      { y: low, label: "not better", color: "red" },
-    ],
+    levels: [level(high, decisions.better), level(low, decisions.not_better)],
   });
 }

@@ -8,6 +8,7 @@ import { count, duration, number, percent, plural, signed } from "./format.js";
 import { badge, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
+const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
 const AGE_NOTICED_S = 120;
 
 const isRated = (model) => model.elo !== null;
@@ -32,13 +33,19 @@ export function strengthVerdict(progress) {
   const { state, answer, detail, gain, fall } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
   const shown = { color: VERDICT_COLORS[state] ?? "gray", answer, detail };
   const best = bestModel(progress);
-  if (fall) return { ...shown, headline: fall === "confirmed" ? "Collapsed" : "Checking a fall" };
+  if (fall) return { ...shown, headline: FALLS[fall][0] };
   if (gain) return { ...shown, headline: `${signed(gain.value)} Elo`, margin: gain.high - gain.value };
   if (models.length === 0) {
     return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };
   }
   if (state === "unconfirmed") return { ...shown, headline: "Gain unknown" };
   return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
+}
+
+/** The server's verdict in a few words. A fall goes before the gain. */
+export function verdictBadge({ state, answer, detail, fall = null }) {
+  const shown = fall ? badge(...FALLS[fall]) : badge(answer, VERDICT_COLORS[state]);
+  return h("span", { title: detail }, shown);
 }
 
 /** Says so if the ratings of a game with very many models are old. */

@@ -122,9 +122,9 @@ async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, c
     )
     pages = {
         "overview": "4 items failed", "work": "Group of 6", "failures": HOSTILE, "campaigns": "of 100,000 games",
-        "item/sweep-5": HOSTILE, "item/report": "Depends on", "item/stuck": "Why it waits", "training": "Passed",
+        "item/sweep-5": HOSTILE, "item/report": "Depends on", "item/stuck": "Why it waits", "training": "Stronger?",
         f"plan/gauntlet/{gauntlet}": "Sequential test", "machines": "H100", "cluster": "became the leader in term",
-        f"plan/tournament/{tournament}": "Standings", "files": "Copies wanted",
+        f"plan/tournament/{tournament}": "Standings", "files": "Copies wanted", "training/hex5_2p": "Passed",
     }  # fmt: skip
     await sign_in(page, cluster.nodes["n2"].url, "#/files")
     backgrounds = set()

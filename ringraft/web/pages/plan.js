@@ -2,7 +2,7 @@
 
 import { actionButton } from "../actions.js";
 import { href } from "../address.js";
-import { get } from "../api.js";
+import { get, optional } from "../api.js";
 import { chart } from "../chart.js";
 import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
@@ -21,7 +21,19 @@ import {
   traffic,
   words,
 } from "../format.js";
-import { configOf, isRunning, kindName, loadGauntlet, opponentsTable, planBadge, testChart } from "../plans.js";
+import {
+  configOf,
+  isCheck,
+  isRunning,
+  judgedBy,
+  kindName,
+  loadGauntlet,
+  namerOf,
+  opponentsTable,
+  planBadge,
+  testChart,
+  warningNotice,
+} from "../plans.js";
 import { loadProblems, problemNotices, strengthVerdict, useFigures, verdictLine } from "../strength.js";
 import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
 
@@ -31,8 +43,18 @@ export const title = ({ path }) => path[2];
 
 export async function load({ path: [, kind, id] }) {
   if (!Object.hasOwn(VIEWS, kind)) return null;
-  const report = kind === "gauntlet" ? loadGauntlet(id) : get(`${kind}/status`, { id }).then(withVerdict);
+  const report =
+    kind === "gauntlet" ? loadGauntlet(id).then(withModels) : get(`${kind}/status`, { id }).then(withVerdict);
   return report.catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
+}
+
+/** Add the run of a gauntlet and its models, by whose generations the players are named. */
+async function withModels(report) {
+  const firstStep = await optional(get(`work/item/${encodeURIComponent(report.id)}`));
+  const named = { ...report, name: firstStep?.config.name };
+  const config = configOf(named);
+  const progress = config ? await optional(get("training/progress", { config })) : null;
+  return { ...named, models: progress?.models };
 }
 
 /** Add the verdict on a loop's variant or experiment and its problems, which the Training page shows too. */
@@ -84,7 +106,7 @@ export function view(report, { path: [, kind, id] }) {
     trouble && notice(report.state === "failed" ? "red" : "amber", linked(trouble, report.failed_item)),
     problemNotices(report.problems ?? []),
     report.is_held_back && notice("blue", "Self-play waits for the next training, as lead_games asks."),
-    report.warning && notice("amber", `Warning: ${report.warning}`),
+    warningNotice(report, namerOf(report.models)),
     report.board_type && (kind !== "loop" || report.history)
       ? VIEWS[kind](report)
       : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
@@ -120,23 +142,24 @@ function outcome(entry) {
 }
 
 function gauntlet(report) {
+  const nameOf = namerOf(report.models);
   return [
     card(
       null,
       {},
       figures(
-        ["Candidate", shortHash(report.candidate)],
+        [isCheck(report.id) ? "Checked model" : "Candidate", nameOf(judgedBy(report))],
         ["Games", count(report.games)],
-        ["Wins / draws / losses", record(report)],
+        !isCheck(report.id) && ["Wins / draws / losses", record(report)],
         report.errors > 0 && ["Broken games", count(report.errors)],
       ),
     ),
     card(
       "Sequential test",
       { aside: muted("It stops when the log-likelihood ratio (LLR) crosses a bound") },
-      testChart(report) ?? empty("No games yet", "The test starts with the first result."),
+      testChart(report, nameOf) ?? empty("No games yet", "The test starts with the first result."),
     ),
-    card("Opponents", { flush: true }, opponentsTable(report)),
+    card("Opponents", { flush: true }, opponentsTable(report, nameOf)),
   ];
 }
 

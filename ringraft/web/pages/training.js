@@ -1,4 +1,4 @@
-// Training: a game's experiments side by side; for each, Elo and losses, games, gauntlets, runs and models.
+// Training: a table of all runs; a variant's runs side by side; for each, Elo and losses, games, gauntlets, runs and models.
 
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
@@ -11,14 +11,19 @@ import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thou
 import { metricPlots } from "../metrics.js";
 import {
   generationsOf,
+  isCheck,
+  judgedBy,
   kindName,
   listPlans,
   loadGauntlet,
+  namerOf,
   opponentsTable,
   planBadge,
   planLink,
   testChart,
+  warningNotice,
 } from "../plans.js";
+import { allRunsCard, variantOf } from "../runs.js";
 import {
   ageNotice,
   ancestry,
@@ -34,14 +39,12 @@ import {
 import {
   badge,
   card,
-  choices,
   command,
   empty,
   figures,
   heading,
   itemLink,
   muted,
-  notice,
   pageOf,
   pager,
   spanChoices,
@@ -58,21 +61,23 @@ const RUNS_SHOWN = 30;
 
 const keyOf = (campaign) => (campaign.experiment ? `${campaign.class}:${campaign.experiment}` : campaign.class);
 
-const variantOf = (config) => config.split(":")[0];
 const isMatch = (plan) => plan.id.startsWith("match-");
 
 export const title = ({ path }) => (path[1] ? `Training ${gameName(path[1])}` : "Training");
 
 export async function load({ path, params }) {
-  const [known, allPlans, campaigns] = await Promise.all([
+  const [allRuns, known, allPlans, campaigns] = await Promise.all([
+    // A voter of an earlier release has no such table.
+    path[1] === undefined ? optional(get("training/runs")) : null,
     get("training/configs"),
     listPlans(),
     get("campaigns", { limit: 1000 }),
   ]);
   const listed = [...new Set([...known.items, ...allPlans].map((one) => one.config).filter(Boolean))];
   if (path[1] === undefined && listed.length === 0) return { configs: [], progress: null };
-  // A variant's own tab compares its experiments.
+  // A variant's own page compares its experiments.
   const configs = [...new Set([...listed, ...listed.map(variantOf)])];
+  if (new Set(allRuns?.items.map((run) => variantOf(run.config))).size > 1) return { configs, allRuns, progress: null };
   const variant = variantOf(path[1] ?? listed[0]);
   const mayCompare = [undefined, variant].includes(path[1]) && listed.some((one) => one.startsWith(`${variant}:`));
   const compare = (names) => optional(get("training/experiments", { config: variant, names }));
@@ -93,11 +98,13 @@ export async function load({ path, params }) {
     newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
   const own = campaigns.items.filter((one) => !one.loop && keyOf(one) === config);
   const runs = { plans, gauntlets: gauntlets.filter(Boolean), campaigns: own };
-  return { configs, comparison, progress, dataset, branches, problems, newest, metrics, ...runs };
+  return { configs, allRuns, comparison, progress, dataset, branches, problems, newest, metrics, ...runs };
 }
 
-export function view(loaded, { params }) {
+export function view(loaded, { path, params }) {
   const { configs, comparison, progress, dataset, problems, plans, gauntlets, campaigns, newest, metrics } = loaded;
+  const allRuns = loaded.allRuns?.items.length > 0 && allRunsCard(loaded.allRuns);
+  if (progress === null && allRuns) return [heading("Training", runPicker(configs, "")), allRuns];
   if (progress === null) {
     return [
       heading("Training"),
@@ -116,19 +123,22 @@ export function view(loaded, { params }) {
   }
   const { config, models } = progress;
   const verdict = strengthVerdict(progress);
-  const generations = new Map(models.map((model) => [model.model, `Generation ${model.generation}`]));
-  const nameOf = (agent) => generations.get(String(agent).split("@")[0]) ?? shortHash(agent);
+  const nameOf = namerOf(models);
   const plots = metricPlots(metrics);
   const search = progress.simulations === null ? "" : `, at ${count(progress.simulations)} simulations per move`;
   const compared = comparisonCards(comparison);
   const isOnlyComparison = compared !== null && models.length === 0 && !dataset?.items;
   const top = [
-    heading("Training", !isOnlyComparison && spanChoices(params)),
-    choices(
-      "tabs",
-      "Games",
-      [...new Set([...configs, config])].sort().map((one) => [gameName(one), href(["training", one]), one === config]),
+    h(
+      "div",
+      path[1] && h("nav.crumbs", { "aria-label": "Breadcrumbs" }, h("a", { href: href("training") }, "Training")),
+      heading(
+        path[1] ? gameName(config) : "Training",
+        runPicker(configs, path[1] ? config : ""),
+        !isOnlyComparison && spanChoices(params),
+      ),
     ),
+    allRuns,
     problemNotices(problems),
     ageNotice(progress),
     compared,
@@ -178,6 +188,16 @@ export function view(loaded, { params }) {
     progress.baselines.length > 1 && baselinesCard(progress.baselines),
     runs,
   ];
+}
+
+function runPicker(configs, value) {
+  const onchange = ({ target }) => location.assign(href(["training", target.value].filter(Boolean)));
+  const options = [...new Set(["", ...configs, value])].sort();
+  return h(
+    "select",
+    { "aria-label": "Run", value, onchange },
+    options.map((config) => h("option", { value: config, key: config }, gameName(config) || "All runs")),
+  );
 }
 
 const rating = ({ elo, error }) => (elo === null ? muted(NONE) : [count(elo), muted(` ± ${count(error)}`)]);
@@ -239,9 +259,9 @@ function datasetCard({ games, rows, files, bytes: size, window: current, state, 
 function gauntletCard(gauntlet, nameOf) {
   const aside = [planLink({ kind: "gauntlet", id: gauntlet.id }), planBadge(gauntlet)];
   return card(
-    `${kindName({ kind: "gauntlet", id: gauntlet.id })} of ${nameOf(gauntlet.candidate)}`,
+    `${kindName({ kind: "gauntlet", id: gauntlet.id })} of ${nameOf(judgedBy(gauntlet))}`,
     { id: gauntlet.id, class: "gauntlet", aside },
-    gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
+    warningNotice(gauntlet, nameOf),
     h(
       "div.grid.one-two",
       testChart(gauntlet, nameOf) ?? empty("No games yet", "The test starts with the first result."),
@@ -319,7 +339,8 @@ function runsCard(plans, nameOf) {
   const about = (plan) =>
     plan.why ??
     plan.error ??
-    (plan.candidate && `${nameOf(plan.candidate)}, ${plural(plan.games, "game")}`) ??
+    (plan.candidate &&
+      `${isCheck(plan.id) ? "Against " : ""}${nameOf(plan.candidate)}, ${plural(plan.games, "game")}`) ??
     generationsOf(plan) ??
     (plan.matches && `${count(plan.played)} of ${count(plan.matches)} matches`);
   return card(

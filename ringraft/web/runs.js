@@ -1,0 +1,100 @@
+// @ts-check
+// The table of all variants and runs, from /training/runs.
+
+import { href } from "./address.js";
+import { trainingLink } from "./branches.js";
+import { h } from "./dom.js";
+import { cost, count, duration, NONE, percent, plural } from "./format.js";
+import { planBadge } from "./plans.js";
+import { verdictBadge } from "./strength.js";
+import { card, meter, muted, table } from "./widgets.js";
+
+/**
+ * @typedef {object} Run
+ * @property {string} config
+ * @property {string | null} loop
+ * @property {string | null} state
+ * @property {number} generations
+ * @property {number | null} elo
+ * @property {number | null} error
+ * @property {boolean} is_provisional
+ * @property {{ state: string, answer: string, detail: string, fall?: string }} verdict
+ * @property {number} running_items
+ * @property {number | null} share
+ * @property {number} item_hours
+ * @property {number | null} dollars
+ * @property {number} unpriced_share
+ */
+
+/** @param {string} config */
+export const variantOf = (config) => config.split(":")[0];
+
+/** @param {{ items: Run[], others: string[] }} runs */
+export function allRunsCard({ items, others }) {
+  /** @type {[string, (run: Run) => unknown, string?][]} */
+  const columns = [
+    ["Run", (run) => nameCell(run, items)],
+    ["Loop", loopCell, "wide"],
+    ["Generations", (run) => count(run.generations), "number wide"],
+    ["Stronger?", (run) => verdictBadge(run.verdict)],
+    ["Elo", eloCell, "number"],
+    ["Share", shareCell, "number"],
+    ["Item time", (run) => duration(3600 * run.item_hours), "number wide"],
+    ["Cost", costCell, "number"],
+  ];
+  const note = "Each variant has its own Elo scale. The share is of the items that are running now.";
+  return card(
+    null,
+    { id: "all-runs", flush: true },
+    table("All runs", columns, items, (/** @type {Run} */ run) => run.config),
+    h(
+      "div.footer",
+      muted(note, others.length > 0 && ` The list above has ${plural(others.length, "older run")} more.`),
+    ),
+  );
+}
+
+/**
+ * The first of a variant's several runs also links to their comparison.
+ * @param {Run} run
+ * @param {Run[]} runs
+ */
+function nameCell(run, runs) {
+  const variant = variantOf(run.config);
+  const siblings = runs.filter((other) => variantOf(other.config) === variant);
+  const mayCompare = siblings.length > 1 && siblings[0] === run;
+  return [
+    h("b", trainingLink(run.config)),
+    mayCompare && [muted(" · "), h("a", { href: href(["training", variant]) }, `compare ${siblings.length}`)],
+    run.state && run.state !== "running" && h("small.narrow", run.state),
+  ];
+}
+
+/** @param {Run} run */
+function loopCell({ loop, state }) {
+  if (loop === null) return muted(NONE);
+  return h("a", { href: href(["plan", "loop", loop]) }, planBadge({ id: loop, state }));
+}
+
+/** @param {Run} run */
+function eloCell({ elo, error, is_provisional: isProvisional }) {
+  if (elo === null) return muted(NONE);
+  const margin = `± ${count(error)}`;
+  const value = isProvisional ? h("span.muted", { title: "Provisional" }, `(${count(elo)})`) : h("b", count(elo));
+  return [value, h("span.muted.wide", ` ${margin}`), h("small.narrow", margin)];
+}
+
+/** @param {Run} run */
+function shareCell({ share, running_items: running }) {
+  if (share === null) return muted(NONE);
+  const text = percent(100 * share);
+  const title = plural(running, "running item");
+  return [h("span.wide", { title }, meter(100 * share, "blue", text)), h("small.narrow", text)];
+}
+
+/** @param {Run} run */
+function costCell({ dollars, unpriced_share: unpriced }) {
+  if (dollars === null) return h("span.muted", { title: "No worker had node.cost_per_hour" }, NONE);
+  if (unpriced === 0) return cost(dollars);
+  return h("span", { title: `${percent(Math.max(1, 100 * unpriced))} of its time had no price` }, `≥ ${cost(dollars)}`);
+}

@@ -1,0 +1,124 @@
+"""The table of runs, boards of several players, and collapse checks, in Chromium."""
+
+import json
+import math
+import re
+
+import pytest
+
+from tests.api.fake_node import SECRET
+from tests.api.finishing import finish, ok
+from tests.api.training import test_safeguards
+from tests.api.training.experiments import HEX, A
+from tests.api.training.test_rollback import KEY
+from tests.dashboard.browser import browser, needs_chromium
+from tests.dashboard.test_dashboard import TOO_WIDE, sign_in
+
+pytestmark = needs_chromium
+
+run, toy = test_safeguards.run, test_safeguards.toy
+LOOKS = (("light", 1280), ("dark", 1280), ("dark", 360), ("light", 360))
+BOXES = "[...document.querySelectorAll({})].map(node => node.getBoundingClientRect().toJSON())"
+
+
+@pytest.fixture
+async def page(run, tmp_path):
+    async with browser(tmp_path) as page:
+        await page.open("about:blank")
+        await sign_in(page, run.api.node.url, "#/files", SECRET)
+        yield page
+        assert [line for line in page.console if "Failed to load resource" not in line] == []
+
+
+async def boxes(page, selector):
+    return await page.evaluate(BOXES.format(json.dumps(selector)))
+
+
+async def each_look(page, path):
+    """Show the page in each colour scheme and width, check that it fits, and save a screenshot."""
+    for scheme, width in LOOKS:
+        await page.width(width)
+        await page.scheme(scheme)
+        await page.until(f"document.documentElement.dataset.theme === '{scheme}' && {TOO_WIDE}.length === 0")
+        await page.screenshot(path.with_name(f"{path.name}-{scheme}-{width}.png"))
+        yield width
+    assert await page.unlabelled_controls() == []
+
+
+async def test_a_dozen_runs_fit_on_the_first_screen(run, page, tmp_path):
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], cost_per_hour=3600, slots=1)
+    for number in range(12):
+        game = {"board_type": ("hex5", "hex8", "connect4")[number % 3]}
+        name, opponent = f"wide-network-{number}", "random"
+        for generation in range(2):
+            model = f"{number:032x}{generation + 1:032x}"
+            training = {"work_type": "training", "config": game, "game_dataset": {"name": name}}
+            played = {"work_type": "selfplay", "config": game, "game_dataset": {"name": name}}
+            await finish(run.api, played, result={"games": 1, "sha256": model[::-1]})
+            await finish(run.api, training, result={"model": model})
+            await run.post("/models", config=f"{game['board_type']}:{name}", model=model)
+            await run.post("/elo/result", **game, candidate=model, opponent=opponent, wins=40 + 4 * number, losses=50)
+            opponent = model
+    await run.post("/loop/start", **game, name=name, endless=True)
+    await finish(run.api, {"work_type": "other"}, result={})
+    assert await run.claim()
+    await page.go("#/training")
+    await page.shows("#all-runs", "100%")
+    async for width in each_look(page, tmp_path / "runs"):
+        rows = await boxes(page, "#all-runs tbody tr")
+        assert len(rows) == 12 and max(row["right"] for row in rows) <= width
+        assert width < 760 or rows[-1]["bottom"] < 720
+    runs = (await ok(run.api.get("/training/runs")))["items"]
+    assert await page.column("#all-runs td:nth-child(4)") == [row["verdict"]["answer"] for row in runs]
+    assert set(await page.column("#all-runs tbody td:last-child")) == {"$4.00"}
+    await page.click("#all-runs a[href='#/training/hex5_2p']")
+    await page.shows("#side-by-side", "wide-network-9")
+
+
+async def test_a_hex_board_has_four_colours_and_marks_the_seat_of_the_generation(run, page, tmp_path):
+    await finish(run.api, {"work_type": "training", "config": HEX}, result={"model": A})
+    rows = ["  1 . .", " . 2 . .", ". . 3 4 .", " . . . .", "  . . ."]
+    players = ["opponent", "opponent", "candidate", "opponent"]
+    moves = [{"board": [row.replace("3", ".") for row in rows]}, {"board": rows}]
+    for number in range(2):
+        game = {"players": players, "result": f"file {number}", "style": "hex", "moves": moves}
+        size = (tmp_path / "games").write_text(8 * (json.dumps(game) + "\n"))
+        stored = await run.api.node.files.keep(tmp_path / "games")
+        await finish(
+            run.api,
+            {"work_type": "evaluation", "config": HEX | {"candidate": A, "opponent": "random", "num_games": 1}},
+            result={"wins": 1, "draws": 0, "losses": 0},
+            artifacts=[{"name": "games.viewer.jsonl", "sha256": stored.sha256, "bytes": size}],
+        )
+    await page.go("#/generation/hex5_2p/1")
+    await page.shows(".player:nth-child(3) .badge", "Generation 1")
+    assert await page.column("#viewer .badge") == ["Generation 1"] and await page.column(".moved") == ["3"]
+    colours = "[...document.querySelectorAll('.board .stone')].map(node => getComputedStyle(node).backgroundColor)"
+    assert len(set(await page.evaluate(colours))) == 4
+    async for _ in each_look(page, tmp_path / "board"):
+        cells = await boxes(page, ".board.hex > div")
+        centre = cells[9]
+        distances = sorted(math.dist((cell["x"], cell["y"]), (centre["x"], centre["y"])) for cell in cells)
+        assert len(cells) == 19 and distances[1:7] == pytest.approx([centre["width"]] * 6, abs=0.5)
+        assert cells[-1]["bottom"] < 640, "the whole board is on a small phone's first screen"
+    choose = "(node => { node.selectedIndex = 1; node.dispatchEvent(new Event('change')) })"
+    await page.evaluate(f"{choose}(document.querySelector('#viewer select'))")
+    await page.shows("#viewer", "file 1")
+
+
+async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, toy, page, tmp_path):
+    await toy.start(on_collapse="pause")
+    await toy.collapse()
+    await toy.until(20)
+    run.api.node.archive = run.api.node.real_archive
+    await page.go("#/training")
+    await page.shows("#all-runs .badge.red", "Collapsed")
+    [check] = [plan["id"] for plan in (await run.get("/gauntlet/list"))["items"] if plan["id"].endswith(".check")]
+    for path, card in ((f"training/{KEY}", f"[id='{check}']"), (f"plan/gauntlet/{check}", ".page")):
+        await page.go(f"#/{path}")
+        await page.shows(card, "Collapse check")
+        assert set(await page.column(f"{card} .badge")) == set(await page.column(f"{card} .badge.red")) == {"Collapsed"}
+        assert all(elo.startswith("\N{MINUS SIGN}") for elo in await page.column(f"{card} td b"))
+        assert "Against Generation" in (text := await page.text(card)) and not re.search("[0-9a-f]{64}", text)
+        async for _ in each_look(page, tmp_path / path.partition("/")[0]):
+            assert await boxes(page, f"{card} .track .green") == []
