@@ -62,6 +62,7 @@ from ringraft.api.training import (
     plans,
     priorities,
     progress,
+    result_exclusions,
 )
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
@@ -122,6 +123,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *plans.routes(),
         *loops.routes(),
         *elo.routes(),
+        *result_exclusions.routes(),
         *admin.routes(),
         *config.routes(),
         *tokens.routes(),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
-    from ringraft.responses import generations, parts, ratings, training
+    from ringraft.responses import generations, parts, ratings, result_exclusions, training
 
 
 class Ratings(Subject):
@@ -65,6 +65,21 @@ class Ratings(Subject):
     async def record(self, board_type: str, *, key: str | None = None, **fields: Any) -> ratings.ResultRecorded:
         """Record games that were played elsewhere. The fields are those of ``POST /elo/result``."""
         return await self._write("/elo/result", given(board_type=board_type, **fields), key)
+
+    async def exclude(self, config: str, *, key: str | None = None, **fields: Any) -> result_exclusions.ResultsChanged:
+        """Keep the results that meet all the given conditions out of the ratings.
+
+        They are ``item``, ``agent``, ``node``, ``since`` and ``until``. It also takes ``why`` and ``dry_run``.
+        """
+        return await self._write("/elo/exclude", given(config=config, **fields), key)
+
+    async def include(self, config: str, *, key: str | None = None, **fields: Any) -> result_exclusions.ResultsChanged:
+        """Undo ``exclude``, with the same fields."""
+        return await self._write("/elo/include", given(config=config, **fields), key)
+
+    async def exclusions(self, config: str) -> list[result_exclusions.ResultExclusion]:
+        """The exclusions of a variant's results, oldest first."""
+        return await self._items("/elo/exclusions", config=config)
 
     async def sync(self) -> ratings.EloSync:
         """Make a node fetch missing results from the other voters."""

@@ -63,6 +63,7 @@ from ringraft.state.model import Applied
 from ringraft.state.records import VoterTable
 from ringraft.state.training.games import anchor_of
 from ringraft.state.training.outliers import set_aside
+from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.tls.channel import Channel
 from ringraft.training.history.results import Results
 
@@ -140,7 +141,12 @@ class Voter:
         self._limits = settings.limits()
         self._campaign = settings.campaign
         self.archive = Archive(data_dir / ARCHIVE_FILE, render_body=render_body, derived=archive_tables.TABLES)
-        self.results = Results(self.archive, self._anchor_of, lambda: set_aside(self.replica.machine.tables))
+        self.results = Results(
+            self.archive,
+            self._anchor_of,
+            lambda: set_aside(self.replica.machine.tables),
+            lambda variant: excluded_results(self.replica.machine.tables, variant),
+        )
         self.backlog = Backlog(
             self.archive,
             state=lambda: self.replica.machine,

@@ -57,6 +57,7 @@ from ringraft.state.training.decide import (
     outlier,
     promotion,
     protection,
+    result_exclusion,
     rollback,
     volume,
 )
@@ -68,7 +69,7 @@ _MODULES = (
     *(share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
-    *(controller, protection, pool, schedule, notice, traffic, volume),
+    *(controller, protection, result_exclusion, pool, schedule, notice, traffic, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -67,6 +67,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Entry, Epoch, Outcome
 from ringraft.state.records import VoterRecord
 from ringraft.state.training.outliers import set_aside
+from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.history import History
 from ringraft.telemetry.metrics import Metrics, Snapshot
@@ -504,7 +505,11 @@ class FakeCluster:
                 lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),
                 self.clock,
             )
-            node.results = Results(node.real_archive, set_aside=lambda: set_aside(replica.machine.tables))
+            node.results = Results(
+                node.real_archive,
+                set_aside=lambda: set_aside(replica.machine.tables),
+                excluded=lambda variant: excluded_results(replica.machine.tables, variant),
+            )
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()
         node.transfers = Transfers(

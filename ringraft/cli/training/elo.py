@@ -13,7 +13,7 @@ from ringraft.cli.support.output import ago, echo_err, print_fields, printed, re
 from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import experiments
+from ringraft.cli.training import experiments, result_exclusions
 from ringraft.cli.training.agents import BOUNDS, short_agent
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
@@ -40,6 +40,9 @@ def elo() -> None:
 
 elo.add_command(experiments.compare)
 elo.add_command(experiments.match)
+elo.add_command(result_exclusions.exclude)
+elo.add_command(result_exclusions.include)
+elo.add_command(result_exclusions.exclusions)
 
 
 def _note(row: Answer) -> str:
@@ -109,6 +112,12 @@ async def progress(target: Target, run: RunName | None) -> None:
     render({"config": found["config"], "best": found["best"], **verdict}, lambda _: print_fields(fields, whole=True))
 
 
+def _is_rated(row: Answer) -> bool | str:
+    if row.get("is_excluded"):
+        return "excluded"
+    return bool(row["is_rated"] and not (row.get("is_gate") or row.get("is_set_aside")))
+
+
 def _score(row: Answer) -> str:
     if row["points"] is not None:
         return " : ".join(f"{each:g}" for each in row["points"])
@@ -122,8 +131,7 @@ commands.read(
     "results of that run's models.",
     Rows("items", {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
                    "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
-                   "?RATED": lambda row: row["is_rated"] and not (row.get("is_gate") or row.get("is_set_aside")),
-                   "WORK ID": "work_id",
+                   "?RATED": _is_rated, "WORK ID": "work_id",
                    "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node")},
          "no results yet"),
     example="elo history hex8 --limit 20", options=[RUN, LIMIT],

@@ -12,6 +12,7 @@ from ringraft.state.training.records import (
     EndlessOrder,
     Failures,
     Recovery,
+    ResultSelection,
     Selection,
     StageDefaults,
     StopCause,
@@ -333,6 +334,35 @@ class IncludeGames(Op):
 
     key: str
     selection: Selection
+    by: str = ""
+
+
+@command("exclude_results", since=10, is_keyed=True)
+class ExcludeResults(Op):
+    """Keep the selected results out of a variant's ratings. Result: ``{status: excluded, config}``."""
+
+    variant: str
+    selection: ResultSelection
+    by: str = ""
+    why: str = ""
+
+
+@command("exclude_match", since=10)
+class ExcludeMatch(Op):
+    """Like ``ExcludeResults``, for a plan or a campaign that its sender starts with other parameters than its run's."""
+
+    variant: str
+    item: str
+    by: str = ""
+    why: str = ""
+
+
+@command("include_results", since=10, is_keyed=True)
+class IncludeResults(Op):
+    """Undo the exclusions that have the selection's conditions. Result: ``{status: included, config}``."""
+
+    variant: str
+    selection: ResultSelection
     by: str = ""
 
 

@@ -845,6 +845,38 @@ class OutlierRecord(Stored):
     """For display only."""
 
 
+@record
+class ResultSelection:
+    """The results of matches that meet all of these conditions. One with its default value is no condition."""
+
+    item: str = ""
+    """The id of an item, or of the plan, campaign or loop that it belongs to. In lower case, like ``node``."""
+    agent: str = ""
+    """A model without ``@SIMULATIONS`` stands for all of its agents."""
+    node: str = ""
+    since_wall_ms: int = 0
+    until_wall_ms: int = 0
+
+
+@record
+class ResultExclusion:
+    """A rule that keeps results out of a variant's ratings, also those that arrive later."""
+
+    selection: ResultSelection
+    wall_ms: int
+    by: str = ""
+    why: str = ""
+    """For display only, like ``wall_ms`` and ``by``."""
+
+
+@stored("result_exclusions", key=lambda one: one.variant, since=10)
+class ResultExclusionsRecord(Stored):
+    """The exclusions of a variant's results, oldest first."""
+
+    variant: str
+    rules: tuple[ResultExclusion, ...]
+
+
 class Offers(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
@@ -875,6 +907,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     paces: dict[str, PaceRecord]
     stages: dict[tuple[str, str], StageRecord]
     outliers: dict[str, OutlierRecord]
+    result_exclusions: dict[str, ResultExclusionsRecord]
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]

@@ -22,6 +22,7 @@ from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
+from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.ratings.pool import Summed
 from ringraft.training.ratings.results import WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.stages.results import result_of
@@ -279,14 +280,36 @@ def last_row(connection: sqlite3.Connection) -> int:
     return int(connection.execute("SELECT MAX(id) FROM game_result").fetchone()[0] or 0)
 
 
-def summed(connection: sqlite3.Connection, config: str, rows: range, set_aside: Mapping[str, int]) -> list[Summed]:
-    """Add up a variant's rated results and controls among these rowids, without those that are set aside."""
+def covered(
+    connection: sqlite3.Connection, config: str, rows: range, filters: Sequence[ResultFilter]
+) -> list[dict[int, int]]:
+    """For each filter, the games of the variant's results that it covers among these rowids, by rowid."""
+    sql = (
+        "SELECT game_result.id, IFNULL(wins + draws + losses, 1), key, work_id, agents, node, at_wall_ms "
+        f"{_JOINED} WHERE game_result.id >= ? AND game_result.id < ? AND +{_OF_VARIANT}"
+    )
+    found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall() if any(filters) else []
+    return [
+        {
+            rowid: games
+            for rowid, games, key, work_id, agents, node, at_ms in (found if one else ())
+            if one.covers(work_id or key.partition("@")[0], agents.split(), node, at_ms)
+        }
+        for one in filters
+    ]
+
+
+def summed(
+    connection: sqlite3.Connection, config: str, rows: range, set_aside: Mapping[str, int], excluded: ResultFilter
+) -> list[Summed]:
+    """Add up a variant's rated results and controls among these rowids, unless they are set aside or excluded."""
+    left_out = ",".join(map(str, covered(connection, config, rows, [excluded])[0]))
     # The plus makes SQLite use the range of rowids.
     sums = (
         "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
         "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games "
         f"FROM game_result {_DETAIL} "
-        f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} "
+        f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} AND id NOT IN ({left_out}) "
         "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared"
     )
     sql = (

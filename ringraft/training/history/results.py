@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from ringraft.archive.store import Archive
 from ringraft.config import use_one_blas_thread
+from ringraft.state.records import ResultSelection
+from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
 from ringraft.training.history.workers import RecentResults
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
@@ -36,6 +38,11 @@ WAITED_AGENTS_MAX: Final = 1500
 """A fit of more agents can take seconds, so ``recent_ratings`` does not wait for it."""
 
 
+class Covered(NamedTuple):
+    results: int = 0
+    games: int = 0
+
+
 @dataclass(slots=True)
 class _Rated:
     """The ratings of a variant, and what they were computed from."""
@@ -43,6 +50,7 @@ class _Rated:
     version: tuple[int, int] = (0, 0)
     anchors: Mapping[str, float] = field(default_factory=dict)
     set_aside: Mapping[str, int] = field(default_factory=dict)
+    excluded: Sequence[ResultSelection] = ()
     pool: Pool = field(default_factory=Pool)
     last_row: int = 0
     """The rowid of the last result in the pool."""
@@ -69,12 +77,14 @@ class Results:
         archive: Archive,
         anchor_of: Callable[[str], str | None] = lambda config: None,
         set_aside: Callable[[], Mapping[str, int]] = dict,
+        excluded: Callable[[str], Sequence[ResultSelection]] = lambda config: (),
     ) -> None:
         """``anchor_of`` returns the agent whose rating is fixed in a variant, or None to use the agent ``random``.
 
         ``set_aside`` returns the lower-case ids of the workers whose results do not count, and the time from which.
+        ``excluded`` returns the selections of a variant's results that do not count either.
         """
-        self._anchor_of, self._set_aside = anchor_of, set_aside
+        self._anchor_of, self._set_aside, self._excluded = anchor_of, set_aside, excluded
         self._archive = archive
         # Computing ratings from many games takes seconds, so it runs on one separate thread.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
@@ -137,6 +147,15 @@ class Results:
         found = [await self._archive.read(partial(read, rows=rows)) for rows in parts]
         return sum(results for results, _ in found), sum(games for _, games in found)
 
+    async def covered(self, config: str, selections: Iterable[Sequence[ResultSelection]]) -> list[Covered]:
+        """Count a variant's results that each list of selections covers. Raises ArchiveBusy."""
+        filters = [ResultFilter(some) for some in selections]
+        counts, read = [Covered()] * len(filters), partial(result_table.covered, config=config, filters=filters)
+        for rows in _parts(0, await self._archive.read(result_table.last_row)):
+            found = zip(counts, await self._archive.read(partial(read, rows=rows)), strict=True)
+            counts = [Covered(one.results + len(more), one.games + sum(more.values())) for one, more in found]
+        return counts
+
     async def void_by_worker(self, config: str | None) -> list[result_table.VoidGames]:
         """The workers whose recent matches had void games, in one variant or in all. Raises ArchiveBusy."""
         return await self._archive.read(partial(result_table.void_by_worker, config=config))
@@ -179,8 +198,9 @@ class Results:
     async def _current(self, config: str) -> Ratings | None:
         """The ratings, unless they have to be computed."""
         version = await self._archive.read(partial(result_table.version, config=config))
-        known, inputs = self._known.get(config), (version, self._anchors_of(config), self._set_aside())
-        if known is not None and (known.version, known.anchors, known.set_aside) == inputs:
+        known = self._known.get(config)
+        inputs = (version, self._anchors_of(config), self._set_aside(), self._excluded(config))
+        if known is not None and (known.version, known.anchors, known.set_aside, known.excluded) == inputs:
             return known.ratings
         return Ratings() if version[0] == 0 else None
 
@@ -206,12 +226,13 @@ class Results:
             began_s = time.monotonic()
             version = await self._archive.read(partial(result_table.version, config=config))
             # A partly updated pool is invalid, so it returns to the cache only when it is complete.
-            known, set_aside = self._known.pop(config, None), self._set_aside()
-            if known is None or (known.version[1], known.set_aside) != (version[1], set_aside):
-                known = _Rated(batches={} if known is None else known.batches)
+            known, set_aside, excluded = self._known.pop(config, None), self._set_aside(), self._excluded(config)
+            inputs = (version[1], set_aside, excluded)
+            if known is None or (known.version[1], known.set_aside, known.excluded) != inputs:
+                known = _Rated(excluded=excluded, batches={} if known is None else known.batches)
             known.version, known.anchors, known.set_aside = version, self._anchors_of(config), set_aside
             newest = await self._archive.read(result_table.last_row)
-            read = partial(result_table.summed, config=config, set_aside=set_aside)
+            read = partial(result_table.summed, config=config, set_aside=set_aside, excluded=ResultFilter(excluded))
             for rows in _parts(known.last_row, newest):
                 await self._on_thread(partial(known.pool.add_sums, await self._archive.read(partial(read, rows=rows))))
             known.last_row = newest

@@ -52,6 +52,7 @@ from ringraft.state.records import (
     KeyRecord,
     PoolOrder,
     Recovery,
+    ResultSelection,
     ScheduleOrder,
     Selection,
     Setback,
@@ -247,7 +248,12 @@ EVERY_OP_SINCE_9 = (
     ops.MoveMachine("m1", "draining", "why", is_replaced=True),
 )
 """The commands that version 9 introduced or gave a new field."""
-EVERY_OP_SINCE_10 = (ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),)
+EVERY_OP_SINCE_10 = (
+    ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),
+    ops.ExcludeResults("nim_2p", ResultSelection("gauntlet-1", "greedy", "w7", 5, 9), "ada", "why"),
+    ops.ExcludeMatch("nim_2p", "gauntlet-1", "ada", "why"),
+    ops.IncludeResults("nim_2p", ResultSelection(node="w7"), "ada"),
+)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -550,6 +556,7 @@ def play_with_a_copy(machine: StateMachine) -> None:
         ops.Claim("second", (), 1, None, None, copies=(lease,)),
         ops.Complete(*lease),
         ops.SetLengths((("selfplay", "copied_2p", 500),)),
+        ops.ExcludeResults("copied_2p", ResultSelection(node="first")),
         ops.Add(NewItem("sync", b"\x80", work_id="awaited")),
         *[ops.Add(NewItem("sync", b"\x80", depends_on=("awaited",)))] * (machine.limits.timers_per_entry + 1),
         ops.Cancel("awaited"),

@@ -1,0 +1,179 @@
+"""Routes that exclude results from a variant's ratings, include them again, and list the exclusions."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.api.server import model_names, variants
+from ringraft.api.server import rfc3339 as times
+from ringraft.api.server.bodies import TIME
+from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.training import setups
+from ringraft.api.training.elo import CONFIG, results_of
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import NODE_ID, Boolean, Checker, Fault, Field, Object, String
+from ringraft.games.arguments import NAMED_AGENT
+from ringraft.responses import result_exclusions as shown
+from ringraft.responses.parts import Items
+from ringraft.state.commands import ExcludeResults, IncludeResults
+from ringraft.state.records import ResultExclusion, ResultSelection
+from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX, WHY_CHARS_MAX
+from ringraft.state.training.decide.result_exclusion import why_no_room
+from ringraft.state.training.result_exclusions import (
+    RESULT_EXCLUSIONS_SINCE,
+    excluding,
+    including,
+    item_of_campaign,
+    rules_of,
+)
+from ringraft.state.view import rfc3339
+from ringraft.training.ratings.results import identity
+
+CONDITIONS: Final = ("item", "agent", "node", "since", "until")
+BODY: Final = Object(
+    {
+        "config": Field(CONFIG.type, "A game or a variant. Its runs share one list of results.", required=True),
+        "item": Field(
+            String(NAME_CHARS_MAX, 1),
+            "The `work_id` of a result, or the id of its plan, campaign or loop.",
+            refers=True,
+        ),
+        "agent": Field(
+            NAMED_AGENT, "An agent that played. A model stands for itself at any search depth.", refers=True
+        ),
+        "node": Field(NODE_ID, "The worker that played.", refers=True),
+        "since": Field(TIME, "The results that ended at this time or later.", refers=True),
+        "until": Field(TIME, "The results that ended before this time.", refers=True),
+        "why": Field(String(WHY_CHARS_MAX), "A note that is listed with the exclusion."),
+        "dry_run": Field(Boolean(), "Only say what would change."),
+    }
+)
+FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
+VERBS: Final = {
+    name: Verb(f"elo_{name}", Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")
+}
+
+
+def _selection(tables: Tables, key: str, body: Body) -> ResultSelection:
+    """Raises Problem."""
+    if not any(name in body for name in CONDITIONS):
+        raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
+    faults: list[Fault] = []
+    agent = model_names.resolved(tables, {"agents": [body.get("agent", "")]}, key, faults)["agents"][0]
+    if faults:
+        raise problem_from_faults([fault._replace(pointer="/agent") for fault in faults])
+    item = body.get("item", "").lower()
+    if (campaign := tables.campaigns.get(item)) is not None:
+        item = item_of_campaign(campaign)
+    # A time of 0 would be no condition.
+    since_ms, until_ms = (max(1, times.wall_ms(body[name]) or 0) if name in body else 0 for name in ("since", "until"))
+    if 0 < until_ms <= since_ms:
+        raise Problem("conflict", f"until is {body['until']}, which is not after since; give a later time")
+    return ResultSelection(item, identity(agent, None), body.get("node", "").lower(), since_ms, until_ms)
+
+
+async def _count(call: Call, variant: str, *filters: list[ResultSelection]) -> list[shown.ResultCount]:
+    await call.node.replica.wait_archived()
+    return [{"results": one.results, "games": one.games} for one in await results_of(call).covered(variant, filters)]
+
+
+def _less(first: shown.ResultCount, second: shown.ResultCount) -> shown.ResultCount:
+    return {"results": first["results"] - second["results"], "games": first["games"] - second["games"]}
+
+
+async def _refuse_typing_error(call: Call, variant: str, selection: ResultSelection) -> None:
+    """A name must have results, or be that of an item, a campaign, a loop or a worker that may yet give some."""
+    tables, named = call.node.replica.machine.tables, replace(selection, since_wall_ms=0, until_wall_ms=0)
+    running = {*tables.loops, *map(item_of_campaign, tables.campaigns.values())}
+    is_known_item = not named.item or named.item in running or tables.item(named.item) is not None
+    if is_known_item and not named.agent and (not named.node or named.node in tables.nodes):
+        return
+    if not (await _count(call, variant, [named]))[0]["results"]:
+        asked = " and ".join(f"{name} {call.body[name]}" for name in ("item", "agent", "node") if name in call.body)
+        raise Problem("not_found", f"{variant} has no results of {asked}; `ringraft elo history` lists them")
+
+
+async def change(call: Call) -> shown.ResultsChanged:
+    """Exclude results, or include them again."""
+    if call.node.replica.machine.tables.version < RESULT_EXCLUSIONS_SINCE:
+        raise Problem("upgrading", "results can be excluded once every voter runs release 0.6: upgrade them first")
+    await at_leader(call)
+    name, body, tables = call.request.path.rpartition("/")[2], call.body, call.node.replica.machine.tables
+    key, is_excluding = variants.model_key(tables, body["config"]), name == "exclude"
+    variant, _, experiment = key.partition(SEPARATOR)
+    if experiment and "item" not in body and "agent" not in body:
+        fix = f"give its loop's id as item, or give {variant} to {name} the results of all its runs"
+        raise Problem("conflict", f"{key} shares its results with the other runs of {variant}; {fix}")
+    selection, before = _selection(tables, key, body), rules_of(tables, variant)
+    op: ExcludeResults | IncludeResults
+    if is_excluding:
+        await _refuse_typing_error(call, variant, selection)
+        op = ExcludeResults(variant, selection, call.principal.name, body.get("why", ""))
+        rules = excluding(before, ResultExclusion(selection, tables.wall_ms))
+        if (refusal := why_no_room(tables, variant, rules)) is not None:
+            raise Problem(refusal.code, refusal.detail)
+    else:
+        op, rules = IncludeResults(variant, selection, call.principal.name), including(before, selection)
+    old, new = ([rule.selection for rule in some] for some in (before, rules))
+    asked = [] if is_excluding else [selection]
+    were, are, selected, either = await _count(call, variant, old, new, asked, [*asked, *new])
+    if not body.get("dry_run"):
+        await commit(call, call.command(VERBS[name], op), VERBS[name])
+    return {
+        "status": "excluded" if is_excluding else "included",
+        "config": variant,
+        "dry_run": bool(body.get("dry_run")),
+        "changed": _less(are, were) if is_excluding else _less(were, are),
+        "excluded": are,
+        "has_changed_rules": rules != before,
+        "still_excluded": _less(selected, _less(either, are)),
+    }
+
+
+def _view(variant: str, rule: ResultExclusion) -> shown.ResultExclusion:
+    own = rule.selection
+    return {
+        "config": variant,
+        "item": own.item or None,
+        "agent": own.agent or None,
+        "node": own.node or None,
+        "since": rfc3339(own.since_wall_ms or None),
+        "until": rfc3339(own.until_wall_ms or None),
+        "at": rfc3339(rule.wall_ms),
+        "by": rule.by,
+        "why": rule.why,
+    }
+
+
+async def list_exclusions(call: Call) -> Items[shown.ResultExclusion]:
+    tables = call.node.replica.machine.tables
+    variant = setups.variant_of(tables, call.query["config"])
+    return {"items": [_view(variant, rule) for rule in rules_of(tables, variant)]}
+
+
+def routes() -> list[Route]:
+    def one(name: str, summary: str, doc: str) -> Route:
+        example: dict[str, Any] = {"config": "hex8", "since": "2026-01-31T12:00:00Z", "until": "2026-01-31T14:00:00Z"}
+        return Route("POST", f"/elo/{name}", change, (Role.DEVELOPER,), summary, "training",
+                     answers=[Answer(200, "`changed` counts the results that went or came.", shown.ResultsChanged)],
+                     problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "rate_limited",
+                               "starting"),
+                     writes=True, body=BODY, body_forms=FORMS, body_example=example, doc=doc)  # fmt: skip
+
+    return [
+        one("exclude", "Exclude results from the ratings",
+            "It selects the results that meet every given condition, also those that arrive later. Nothing is deleted, "
+            "and promotions stay."),
+        one("include", "Undo an exclusion of results",
+            "It removes the exclusions that have every given condition."),
+        Route("GET", "/elo/exclusions", list_exclusions, (Role.READER,), "List the exclusions of results", "training",
+              answers=[Answer(200, "Oldest first.", Items[shown.ResultExclusion])], problems=("not_found",),
+              consistency=Consistency.LINEARIZABLE,
+              query={"config": Field(CONFIG.type, "A game or a variant.", required=True)}),
+    ]  # fmt: skip

@@ -1,0 +1,110 @@
+"""``ringraft elo exclude``, ``include`` and ``exclusions``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from ringraft.base.run_name import RunName
+from ringraft.cli.support import completion
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.output import ago, options, plural, render
+from ringraft.cli.support.request import DRY_RUN, Answer, Rows
+from ringraft.cli.support.run_argument import run_argument
+from ringraft.cli.support.times import TimeParamType
+from ringraft.cli.work.model_names import expand_agents
+from ringraft.client.ratings import Ratings
+
+CONDITIONS = ("item", "agent", "node", "since", "until")
+RUN = run_argument()
+PAST = TimeParamType(is_past=True)
+SELECTION = (
+    click.option("--item", metavar="ID", help="This result, or those of this gauntlet, tournament, campaign or loop."),
+    click.option("--agent", help="The results of this agent or model."),
+    click.option("--node", shell_complete=completion.node_ids, help="The results that this worker played."),
+    click.option("--since", type=PAST, metavar="TIME|2h", help="The results from this time on, or from this long ago."),
+    click.option("--until", type=PAST, metavar="TIME|2h", help="The results before this time."),
+    DRY_RUN,
+)
+
+
+async def _checked(target: Target, fields: dict[str, Any]) -> dict[str, Any]:
+    """Raises UsageError if nothing is selected."""
+    if all(fields[name] is None for name in CONDITIONS):
+        raise click.UsageError("say which results: give --item, --agent, --node, --since or --until")
+    agent = fields["agent"] and (await expand_agents(target.client, [fields["agent"]]))[0]
+    return {**fields, "agent": agent, "dry_run": fields["dry_run"] or None}
+
+
+def _counted(count: Answer) -> str:
+    return f"{plural(count['results'], 'result')} with {plural(count['games'], 'game')}"
+
+
+def _lines(done: Answer) -> list[str]:
+    is_excluding, would = done["status"] == "excluded", done["dry_run"]
+    verb = f"would {done['status'][:-1]}" if would else done["status"]
+    total = f"{'then ' * would}excluded in all: {_counted(done['excluded'])}"
+    found = [f"{done['config']}: {verb} {_counted(done['changed'])}; {total}"]
+    listing = f"see ringraft elo exclusions {done['config']}"
+    if not done["has_changed_rules"]:
+        found.append("this exclusion exists already" if is_excluding else f"no exclusion has these options; {listing}")
+    if done["still_excluded"]["results"]:
+        found.append(f"other exclusions still cover {_counted(done['still_excluded'])} of these; {listing}")
+    return found
+
+
+@click.command()
+@RUN
+@options(SELECTION)
+@click.option("--why", help="A note, which elo exclusions prints.")
+@cluster_command
+async def exclude(target: Target, run: RunName, **fields: Any) -> None:
+    """Keep results out of a game's ratings.
+
+    Several options select the results that meet all of them, including those that are still to be played. Nothing is
+    deleted, promotions stay, and "elo include" undoes it.
+
+    \b
+    Examples:
+      ringraft elo exclude hex8 --since 3h --until 1h --dry-run
+    """
+    done = await Ratings(target.client).exclude(run.run, **await _checked(target, fields))
+    render(done, *_lines(done))
+
+
+@click.command()
+@RUN
+@options(SELECTION)
+@cluster_command
+async def include(target: Target, run: RunName, **fields: Any) -> None:
+    """Undo the exclusions of results that have these options.
+
+    \b
+    Examples:
+      ringraft elo include hex8 --agent my-engine
+    """
+    done = await Ratings(target.client).include(run.run, **await _checked(target, fields))
+    render(done, *_lines(done))
+
+
+def _flags(rule: Answer) -> str:
+    return " ".join(f"--{name} {rule[name]}" for name in CONDITIONS if rule[name] is not None)
+
+
+@click.command()
+@RUN
+@cluster_command
+async def exclusions(target: Target, run: RunName) -> None:
+    """List what is kept out of a game's ratings.
+
+    \b
+    Examples:
+      ringraft elo exclusions hex8
+    """
+    rows = Rows(
+        "items",
+        {"^!EXCLUDED": _flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": "why"},
+        "no results are excluded",
+    )
+    render({"items": await Ratings(target.client).exclusions(run.run)}, rows)
