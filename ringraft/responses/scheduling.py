@@ -156,6 +156,7 @@ class CampaignChanged(TypedDict):
 class ScheduleCreated(TypedDict):
     status: Literal["created", "exists"]
     schedule_id: str
+    warnings: NotRequired[list[str]]
 
 
 class ScheduleCounts(TypedDict):

@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from ringraft.api.server import (
     item_warnings,
     lineage_warnings,
+    match_conditions,
     model_names,
     run_items,
     strictjson,
@@ -248,31 +249,30 @@ class Submission:
             result=None if result is None else self._payload(result, f"{pointer}/result", faults),
             artifacts=None if artifacts is None else self._payload(artifacts, f"{pointer}/artifacts", faults),
             spawn=tuple(
-                [self.new_item(item, principal, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)]
+                [self._follow_up(item, principal, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)]
             )
             if spawn
             else (),
-            then=None if then is None else self.new_item(then, principal, f"{pointer}/then", faults),
+            then=None if then is None else self._follow_up(then, principal, f"{pointer}/then", faults),
             holder=principal.node_id,
             trainer_state=state and (tuple(map(bytes.fromhex, state["files"])), state["bytes"]),
         )
 
+    def _follow_up(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> NewItem:
+        """Build an item that a completion adds. Its plan has chosen its parameters."""
+        return self._item(body, principal, pointer, faults, later=True, is_follow_up=True)
+
     def _item(
-        self,
-        body: Body,
-        principal: Principal,
-        pointer: str,
-        faults: list[Fault],
-        *,
-        fold: bool = False,
-        later: bool = False,
-    ) -> NewItem:
+        self, body: Body, principal: Principal, pointer: str, faults: list[Fault], *,
+        fold: bool = False, later: bool = False, is_follow_up: bool = False,
+    ) -> NewItem:  # fmt: skip
         find, work_type = body.get, body["work_type"]
         config = find("config") or {}
         if fold and (not body.keys() <= self._item_fields or "config" not in body):
             config = self._merged_config(body, config)
         config, key = variants.of_item(self.tables(), config, work_type)
         config = self.with_models(body, config, key, pointer, faults)
+        config = self.with_run_params(body, config, key) if key and not is_follow_up else config
         if find("strict"):
             found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
@@ -333,8 +333,14 @@ class Submission:
         is_stage = variant and WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) in STAGE_TYPES
         if not (is_stage and model_names.has_names(config)) or (tables := self.tables()) is None:
             return config
-        key = joined(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
-        return model_names.resolved(tables, config, key, faults, f"{pointer}/config", is_open=True)
+        return model_names.resolved(tables, config, _run_of(body, variant), faults, f"{pointer}/config", is_open=True)
+
+    def with_run_params(self, body: Body, config: Body, variant: str, *, is_campaign: bool = False) -> Body:
+        """The config of a game's item, with the parameters that its run's matches have."""
+        work_type, tables = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]), self.tables()
+        if tables is None or not variant:
+            return config
+        return match_conditions.for_item(tables, _run_of(body, variant), work_type, config, is_campaign=is_campaign)
 
     def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
@@ -352,9 +358,12 @@ class Submission:
         return [*map(item_warnings.as_text, faults)] if faults else []
 
     def _lineage_warnings(self, added: Added, body: Body) -> list[str]:
-        is_training = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) == "training"
-        tables = self.tables() if is_training else None
-        return [] if tables is None else lineage_warnings.of_item(tables, added["work_id"])
+        is_stage = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) in STAGE_TYPES
+        if not is_stage or (tables := self.tables()) is None:
+            return []
+        item = tables.item(added["work_id"])
+        unequal = [] if item is None else match_conditions.item_warnings(tables, item.spec.new)
+        return lineage_warnings.of_item(tables, added["work_id"]) + unequal
 
     def _added(self, value: Added, machine: Machine, body: Body) -> Added:
         if value["status"] != "added":
@@ -449,6 +458,10 @@ def games_offer(
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
     names = {"secrets": sorted(set(secrets))} if secrets else {}
     return strictjson.pack({"code": allow_code, **names, "types": dict(sorted(types.items()))})
+
+
+def _run_of(body: Body, variant: str) -> str:
+    return joined(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
 
 
 def _start(body: Body, principal: Principal) -> Op:

@@ -12,12 +12,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, model_names, variants
+from ringraft.api.server import game_catalog, match_conditions, model_names, variants
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import at_leader, commit, ensure_key
 from ringraft.api.server.query import PAGE_MAX, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.unrated_matches import exclude_if_unequal
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.work.routes import find_item
 from ringraft.archive.store import BadCursor
@@ -46,9 +47,9 @@ from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import joined
-from ringraft.state.training.games import with_game
+from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.loops import CONTROLLER_SINCE
-from ringraft.state.training.outliers import set_aside
+from ringraft.state.training.outliers import MATCH_TYPES, set_aside
 from ringraft.training import catalog
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE, plan_item
@@ -112,12 +113,20 @@ class Plans:
         body = variants.with_game(call.node.replica.machine.tables, body, self._kind.work_types)
         name_of_game = body.get("board_type", self._kind.default_game or "")
         config = self._config(call.node.replica.machine.tables, name_of_game, body)
+        is_match = self._kind.work_types[0] in MATCH_TYPES
+        if is_match:
+            config = match_conditions.for_match(call.node.replica.machine.tables, self._key(config), config)
         ensure_key(call, Forwarded.of(call))
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = self._prefix + digest[:ID_DIGITS]
         op = await self._first_op(call, name, config)
         await commit(call, call.command(self._verb, op), self._verb)
-        return {"status": "started", "id": name, "warnings": self._warnings(call, config)}
+        unrated = await exclude_if_unequal(call, self._key(config), config, name) if is_match else []
+        return {"status": "started", "id": name, "warnings": self._warnings(call, config) + unrated}
+
+    def _key(self, config: Mapping[str, Any]) -> str:
+        """The run that a plan is started for."""
+        return joined(Game.of(config, self._kind.default_game).description.variant(config), config.get("name") or "")
 
     async def _request(self, call: Call) -> Body:
         """The fields that the run is started with. Raises Problem."""
@@ -178,6 +187,8 @@ class Plans:
             if (why := unsatisfiable_because(tables, needs)) is not None:
                 waiting.setdefault(why, []).append(needs.work_type)
         found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        if TRAINING in self._kind.work_types:
+            found += match_conditions.run_warnings(tables, self._key(config), config)
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]
 

@@ -5,11 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, item_warnings, lineage_warnings, model_names, run_items, variants
+from ringraft.api.server import (
+    game_catalog,
+    item_warnings,
+    lineage_warnings,
+    match_conditions,
+    model_names,
+    run_items,
+    variants,
+)
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.unrated_matches import exclude_if_unequal
 from ringraft.api.server.verbs import Body, Submission, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -33,7 +42,10 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
+from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.loops import CONTROLLER_SINCE
+from ringraft.state.training.outliers import MATCH_TYPES
+from ringraft.state.training.result_exclusions import item_of_campaign
 from ringraft.state.view import unpacked
 from ringraft.training import catalog
 from ringraft.training.campaign_view import MILLION, TRAINING, view
@@ -132,6 +144,11 @@ class Campaigns:
             warnings += lineage_warnings.of_trainer(
                 tables, key_of(order), created["campaign_id"], unpacked(order.config)
             )
+        campaign, config = tables.campaigns.get(created["campaign_id"].lower()), unpacked(order.config)
+        if order.class_key and order.work_type in MATCH_TYPES and campaign is not None:
+            warnings += await exclude_if_unequal(call, key_of(order), config, item_of_campaign(campaign))
+        elif order.class_key and order.work_type in (GAMES, TRAINING):
+            warnings += match_conditions.run_warnings(tables, key_of(order), config)
         return {**created, "warnings": warnings}
 
     async def control(self, call: Call) -> CampaignChanged:
@@ -158,6 +175,7 @@ class Campaigns:
         if tables is not None and work_type in STAGES:
             model_names.refuse_best(tables, config, key, faults, "/config")
         config = self._submission.with_models(body, config, key, "", faults)
+        config = self._submission.with_run_params(body, config, key, is_campaign=True)
         packed = self._submission.packed(config, "/config", faults)
         unit, units_max = _unit_field(work_type, find("unit"), find("item_units"), config, faults)
         if faults:

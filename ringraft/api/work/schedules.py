@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from ringraft.api.server import model_names
+from ringraft.api.server import match_conditions, model_names
 from ringraft.api.server.bodies import item_object
 from ringraft.api.server.leader import commit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -109,7 +109,9 @@ class Schedules:
             round((body.get("catch_up_s") or 0) * 1000),
         )
         op = CreateSchedule(order, _next(call, order), body.get("schedule_id"))
-        return cast(ScheduleCreated, await commit(call, call.command(self._create, op), self._create))
+        created: ScheduleCreated = await commit(call, call.command(self._create, op), self._create)
+        warnings = match_conditions.item_warnings(call.node.replica.machine.tables, item)
+        return {**created, "warnings": warnings} if warnings else created
 
     async def control(self, call: Call) -> ScheduleChanged:
         """Pause, resume, run or delete a schedule."""

@@ -11,7 +11,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import ago, echo_err, printed, render
-from ringraft.cli.support.reasons import readable
+from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.client.automation import Schedules
 
@@ -61,6 +61,7 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
     if priority is not None:
         item["priority"] = priority
     done = await Schedules(target.client).create(item, **given)
+    warn(done.get("warnings", ()))
     render(done, printed(done["schedule_id"]), "the schedule already exists" if done["status"] == "exists" else "")
 
 
