@@ -37,8 +37,8 @@ GAMES_MAX: Final = 1_000_000_000
 NAMES_SHOWN: Final = 5
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files", "window_share",
-    UNREAD_INPUTS,
+    *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
+    "window_share", UNREAD_INPUTS,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 

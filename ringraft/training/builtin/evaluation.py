@@ -25,8 +25,7 @@ from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
 from ringraft.training.builtin.boards import board_of
 from ringraft.training.builtin.network import load_for
-from ringraft.training.builtin.selfplay import PROGRESS_EVERY_S, UCT_C, chance_action, winner
-from ringraft.training.ratings.statistics import Tally
+from ringraft.training.builtin.selfplay import PROGRESS_EVERY_S, UCT_C, chance_action
 from ringraft.training.seeds import derived_seed, mixed_seed
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
