@@ -157,7 +157,8 @@ def program() -> bytes:
         "ringraft/base/__init__.py": "",
         "ringraft/fleet/__init__.py": "",
     }
-    parts["ringraft/base/credentials.py"] = package_files("ringraft.base").joinpath("credentials.py").read_text("utf-8")
+    for name in ("credentials.py", "providers.py"):
+        parts[f"ringraft/base/{name}"] = package_files("ringraft.base").joinpath(name).read_text("utf-8")
     for path in sorted(package_files("ringraft.fleet.onhost").iterdir(), key=lambda path: path.name):
         if path.name.endswith(".py"):
             parts[f"ringraft/fleet/onhost/{path.name}"] = path.read_text("utf-8")

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from ringraft.base.providers import SLURM
 from ringraft.pools.providers.base import Account, Machine
 from ringraft.state.pools.machines import machines_of
 from ringraft.state.records import MachineRecord
@@ -69,12 +70,12 @@ def is_foreign(machine: MachineRecord, listings: Sequence[Listing]) -> bool:
 def doubt(provider: str, count: int) -> str:
     """What is wrong when a voter's list does not cover ``count`` machines."""
     machines = f"{count} machine{'s' * (count != 1)}"
-    if provider == "slurm":
+    if provider == SLURM:
         return f"it reaches another Slurm, or is another user there, than the voter that submitted {machines}"
     return f"its key is not known to be of the {provider} account that rented {machines}"
 
 
 def way_out(provider: str) -> str:
-    if provider == "slurm":
+    if provider == SLURM:
         return "let every voter reach the first Slurm as the first user"
     return "give every voter a key of the first account"

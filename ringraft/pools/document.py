@@ -15,9 +15,10 @@ from ringraft import gpu_models
 from ringraft.base import schema
 from ringraft.base.as_typed import coerce
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
+from ringraft.base.providers import PAID, PROVIDERS
 from ringraft.base.schema import Fault, Field, escape
 from ringraft.pools.images import image_warnings
-from ringraft.pools.providers.spec import FIELDS, PAID, PROVIDERS, Spec, spec_faults, spec_of
+from ringraft.pools.providers.spec import FIELDS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.state.matching import unpack_map

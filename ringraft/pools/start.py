@@ -6,10 +6,10 @@ from typing import Final
 
 from ringraft.base.address import unreachable_reason
 from ringraft.base.join_token import JoinTarget, JoinToken
+from ringraft.base.providers import PAID
 from ringraft.client.tokens import TOKEN_ID_BYTES, make_token
 from ringraft.pools.document import Pool
 from ringraft.pools.providers.base import Start
-from ringraft.pools.providers.spec import PAID
 from ringraft.release.line import start_command
 
 LOST_AFTER_S: Final = 3600.0

@@ -24,6 +24,7 @@ from ringraft.base.address import PORT_MAX, split_address
 from ringraft.base.as_typed import coerce
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.base.join_token import JoinToken, JoinTokenError
+from ringraft.base.providers import PAID
 from ringraft.base.store_url import parse_store_url
 from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
@@ -31,7 +32,6 @@ from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_na
 from ringraft.state.matching import capabilities_fault
 
 RATE_MAX = 1e12
-KEYED_PROVIDERS = ("vast", "runpod")
 TYPO_SIMILARITY = 0.75
 """The similarity from which an unknown field counts as a typo. It catches two swapped letters of four: ``prot``."""
 NOTE_NAMES = frozenset({"note", "notes", "comment", "comments", "description"})
@@ -339,8 +339,8 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
 def _by_provider(raw: Any, hint: Any) -> dict[str, str]:
     found: dict[str, str] = {}
     for name, value in _mapping(raw).items():
-        if name not in KEYED_PROVIDERS:
-            raise Fault(f"names the provider {schema.shown(name)}; it must be {' or '.join(KEYED_PROVIDERS)}")
+        if name not in PAID:
+            raise Fault(f"names the provider {schema.shown(name)}; it must be {' or '.join(PAID)}")
         try:
             found[name] = str(typed(hint, value))
         except Fault as fault:

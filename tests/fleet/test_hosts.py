@@ -11,9 +11,7 @@ from ringraft.config import ConfigError, load_settings
 from ringraft.fleet.credentials import provider_keys_of
 from ringraft.fleet.drift import Equipment, changed_settings, settings_files
 from ringraft.fleet.hosts import cluster_file, node_file, read_cluster
-from ringraft.fleet.onhost.prefix import PROVIDER_KEYS
 from ringraft.fleet.remote import HostFailed
-from ringraft.settings.convert import KEYED_PROVIDERS
 
 ROOT = Path(__file__).parents[2]
 TEMPLATE = ROOT / "config" / "distributed_hosts.template.yaml"
@@ -250,7 +248,6 @@ def test_only_voters_get_a_providers_key_from_the_operators_machine(tmp_path, mo
     (tmp_path / "my.key").write_text("# from the console\r\nabc \r\n", "utf-16")
     assert provider_keys_of(voter, cluster, has_one) == {"vast.key": "abc\n"}
     assert provider_keys_of(worker, cluster, has_none) == {}
-    assert tuple(PROVIDER_KEYS) == KEYED_PROVIDERS
 
 
 @pytest.mark.parametrize(("has_unit", "folder"), [(False, "/p/etc"), (True, "/run/credentials/ringraft-node.service")])

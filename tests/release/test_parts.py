@@ -18,6 +18,7 @@ import pytest
 
 from ringraft.api.cluster import joining
 from ringraft.base.join_token import JoinTarget, JoinToken
+from ringraft.base.providers import PAID
 from ringraft.client.tokens import make_token
 from ringraft.fleet.bare import failure, install, main, supervisor
 from ringraft.fleet.bare.install import PLATFORM, Releases
@@ -25,7 +26,7 @@ from ringraft.fleet.bare.last_words import LastWords
 from ringraft.fleet.bare.main import places
 from ringraft.fleet.bare.voters import Unavailable, Voters
 from ringraft.pools.providers.catalog import open_provider
-from ringraft.pools.providers.spec import PAID, Spec
+from ringraft.pools.providers.spec import Spec
 from ringraft.release import archives, stub
 from ringraft.release.line import LINE_CHARS_MAX, start_command
 from tests.integration.cluster import meanwhile

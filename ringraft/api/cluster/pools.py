@@ -15,13 +15,14 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.providers import PAID
 from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
 from ringraft.duties.pools import Pools
 from ringraft.gpu_models import is_other_vendor
 from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
 from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
-from ringraft.pools.providers.spec import FIELDS, PAID, SSH
+from ringraft.pools.providers.spec import FIELDS, SSH
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.pools import Offer, Offers, Pool, PoolAccess, PoolChanged, PoolSet
 from ringraft.state.commands import ControlPool, SetPool

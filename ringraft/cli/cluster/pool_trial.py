@@ -17,6 +17,7 @@ from typing import Any, Final
 import click
 
 from ringraft.base import bundle, pool_trial
+from ringraft.base.providers import PAID
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, log_text
 from ringraft.client import ApiError, Client, ClientError, Queue
@@ -25,7 +26,6 @@ from ringraft.client.pools import Pools
 from ringraft.games import manifest
 from ringraft.pools.document import dollars, order_of, pool_of
 from ringraft.pools.images import image_warnings
-from ringraft.pools.providers.spec import PAID
 from ringraft.responses.pools import Pool, RentedMachine
 
 POLL_S: Final = 0.5

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
+from ringraft.base.providers import PAID
 
 LOG_LINES = 8
 LOG_BYTES = 16 * 1024
@@ -19,7 +20,7 @@ SYSTEMCTL_S = 120
 SYSTEMCTL_STOP_S = 7200
 """Longer than any unit's ``TimeoutStopSec``, after which systemd kills the node."""
 TOKEN_START = "rrt_"
-PROVIDER_KEYS = {"vast": "vast.key", "runpod": "runpod.key"}
+PROVIDER_KEYS = {name: f"{name}.key" for name in PAID}
 """The file in ``etc`` with a voter's API key for each provider."""
 SECRETS = ("secret", "node.pem", "store-keys", *PROVIDER_KEYS.values())
 """The files in ``etc`` that only their owner may read."""

@@ -8,11 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ringraft.base import schema
+from ringraft.base.providers import PAID, PROVIDERS
 from ringraft.base.schema import Fault, Field, shown
-
-PROVIDERS: Final = ("vast", "runpod", "slurm")
-PAID: Final = ("vast", "runpod")
-"""The providers that rent containers for money, and need a key."""
 
 DISK_GB: Final = 40
 """Room for a PyTorch environment, checkpoints and a window of games."""
@@ -34,6 +31,7 @@ OWN_OPTIONS: Final = (
 """Options of sbatch with which a job would be lost, doubled or unable to save its checkpoint."""
 _FIELD_OPTIONS: Final = {"partition": "slurm.partition", "time": "slurm.time"}
 
+_IF_PAID = f"Required for {' and '.join(PAID)}."
 _LINE = r"^[^\x00-\x1f\x7f]+$"
 _OPTION = r"^--[a-z][a-z-]*(=[^\x00-\x1f\x7f]*)?$"
 _SLURM_TIME = r"^(\d{1,6}(:\d\d?){0,2}|\d{1,3}-\d\d?(:\d\d?){0,2})$"
@@ -67,16 +65,16 @@ _SLURM: Final = {
 
 FIELDS: Final[Mapping[str, Field]] = {
     "provider": Field(schema.Choice(PROVIDERS), "Where the machines come from.", required=True),
-    "gpu": Field(schema.NAME, "The GPU model, such as RTX 4090. Required for vast and runpod."),
+    "gpu": Field(schema.NAME, f"The GPU model, such as RTX 4090. {_IF_PAID}"),
     "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 for slurm without gpu."),
     "price_max_per_hour": Field(
         schema.Number(0, 10_000, above=True),
-        "The highest price of one machine with its disk, in dollars. Required for vast and runpod.",
+        f"The highest price of one machine with its disk, in dollars. {_IF_PAID}",
         fix="write dollars as a plain number, such as price_max_per_hour: 0.45",
     ),
     "image": Field(
         schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"),
-        "A public image with Python 3.11 or newer. Its entrypoint is replaced. Required for vast and runpod.",
+        f"A public image with Python 3.11 or newer. Its entrypoint is replaced. {_IF_PAID}",
     ),
     "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
     "cuda": Field(

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from chaos.providers.market import Market
+from ringraft.base.providers import PAID
 from ringraft.pools.providers.base import ProviderError
-from ringraft.pools.providers.catalog import open_provider
-from ringraft.pools.providers.spec import PAID, spec_of
-from ringraft.settings.convert import KEYED_PROVIDERS
+from ringraft.pools.providers.catalog import CLIENTS, open_provider
+from ringraft.pools.providers.spec import spec_of
 from tests import airgap, forking
 from tests.pools.providers.kit import POOL
 
@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 
 def test_the_defaults_are_the_providers_own_addresses():
     assert airgap.REAL_ENDPOINTS == {"vast": "https://console.vast.ai", "runpod": "https://api.runpod.io"}
-    assert tuple(airgap.REAL_ENDPOINTS) == PAID == KEYED_PROVIDERS
+    assert airgap.REAL_ENDPOINTS.keys() == PAID.keys() == CLIENTS.keys()
 
 
 @pytest.mark.parametrize("name", PAID)
