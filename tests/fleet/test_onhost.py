@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.base import credentials
+from ringraft.base import credentials, providers
 from ringraft.fleet import onhost
 from ringraft.fleet.onhost import verbs
 from ringraft.fleet.onhost.prefix import process_identity
@@ -74,12 +74,13 @@ def host(tmp_path: Path) -> Iterator[Host]:
 
 
 def test_the_program_needs_only_the_standard_library() -> None:
-    paths = [*Path(onhost.__path__[0]).glob("*.py"), Path(credentials.__file__)]
+    copied = {module.__name__: Path(module.__file__) for module in (credentials, providers)}
+    paths = [*Path(onhost.__path__[0]).glob("*.py"), *copied.values()]
     nodes = [node for path in paths for node in ast.walk(ast.parse(path.read_text()))]
     found = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     found |= {str(node.module) for node in nodes if isinstance(node, ast.ImportFrom)}
     others = {name for name in found if name.split(".")[0] not in sys.stdlib_module_names}
-    assert {name.rpartition(".")[0] for name in others - {credentials.__name__}} == {"ringraft.fleet.onhost"}, (
+    assert {name.rpartition(".")[0] for name in others - copied.keys()} == {"ringraft.fleet.onhost"}, (
         "it imports only its own package"
     )
 
