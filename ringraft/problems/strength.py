@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
 
-from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
+from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.problems.training import ENDED_SHOWN_MS, Training, trainings
 from ringraft.responses.ratings import Verdict
 from ringraft.state.payloads import unpacked_map
@@ -18,8 +18,8 @@ from ringraft.state.training import generations, protection
 from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
-from ringraft.training.ratings.decline import WARM_UP_GENERATIONS
-from ringraft.training.ratings.verdict import RECENT_MIN, State
+from ringraft.training.ratings.decline import FLAT_ELO, RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
+from ringraft.training.ratings.verdict import State
 
 RATINGS_EVERY_S: Final = 10.0
 REJECTIONS_MIN: Final = RECENT_MIN
@@ -57,19 +57,38 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return None if _is_being_handled(training) else _collapse(training, loop, _fall_text(fall), fall.strongest)
     if protection.stop_cause(loop) is StopCause.PLATEAU:
         cause = "its loop has paused itself, as on_plateau says"
-        fix = f"to try {RECENT_MIN} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
+        more = recent_generations(protection.stopped_at(loop, StopCause.PLATEAU))
+        fix = f"to try {more} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
         told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
         return training.problem(
             "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
         )
     rejected = _last_rejected(tables, loop)
     collapsed = _far_weaker(rejected)
-    # No check can decide if a match repeats its games, or while a voter is of release 0.4.
-    if len(collapsed) >= COLLAPSED_MIN and not _is_being_handled(training):
+    if len(collapsed) >= COLLAPSED_MIN and _lacks_check(tables, key) and not _is_being_handled(training):
         cause = f"every model since generation {collapsed[-1].get('number', 0)} "
         cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
         return _collapse(training, loop, cause, _best_generation(tables, key))
-    return _rejections(training, len(rejected)) if training.is_running else None
+    if not training.is_running:
+        return None
+    return _plateau_of_loop(training, loop) or _rejections(training, len(rejected))
+
+
+def _lacks_check(tables: Tables, key: str) -> bool:
+    """No check can decide if a match repeats its games, or while a voter is of release 0.4."""
+    if key not in tables.strengths:
+        return True
+    check = protection.check_of(tables, key)
+    return check is not None and not any(check.record)
+
+
+def _plateau_of_loop(training: Training, loop: LoopRecord) -> Problem | None:
+    strength = protection.strength_of(training.tables, training.key)
+    if strength is None or not strength.plateau_since:
+        return None
+    problem = _plateau(training)
+    # Such a loop tells of its pause.
+    return replace(problem, notice=None) if settings_of(loop).get("on_plateau") == "pause" else problem
 
 
 def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
@@ -104,9 +123,8 @@ def _last_rejected(tables: Tables, loop: LoopRecord) -> list[dict[str, Any]]:
 
 def _fall_text(fall: Check) -> str:
     wins, draws, losses = fall.record
-    return (
-        f"generation {fall.generation} won {wins}, drew {draws} and lost {losses} against generation {fall.strongest}"
-    )
+    score = f"won {wins}, drew {draws} and lost {losses}"
+    return f"generation {fall.generation} {score} against generation {fall.opponent}"
 
 
 def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) -> Problem:
@@ -183,16 +201,18 @@ def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
 
 
 def _rejections(training: Training, count: int) -> Problem | None:
+    """A lucky model of a healthy run can stay the best for long, so receivers are told only of a plateau."""
     if count < REJECTIONS_MIN:
         return None
     cause = f"the gate has rejected the last {count} models"
-    return training.problem("gate_rejects", WARNING, STALLED[State.PLATEAU], cause, _way_out(training))
+    problem = training.problem("gate_rejects", INFO, "keeps its best model", cause, _look(training))
+    return replace(problem, notice=None)
 
 
 async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
-    """The running trainings whose verdict is "No" or "Not lately", and the paused loops with "No".
+    """The running or paused trainings whose verdict is "No", and the campaigns with "Not lately".
 
-    A pause answers a plateau, but is only the first step of a repair. Raises ArchiveBusy, TimeoutError.
+    The state has a loop's plateau. Raises ArchiveBusy, TimeoutError.
     """
     found: list[Problem | None] = []
     for training in trainings(tables):
@@ -205,8 +225,8 @@ async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
         if verdict["state"] == State.LOSING.value and (verdict["generation"] or 0) > WARM_UP_GENERATIONS:
             if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
                 found.append(_losing(training, verdict))
-        elif verdict["state"] == State.PLATEAU.value and not is_paused and known is None:
-            found.append(_plateau(training, verdict))
+        elif loop is None and verdict["state"] == State.PLATEAU.value:
+            found.append(_plateau(training))
         elif loop is None:
             found.append(_rejections(training, verdict["newer_models"]))
     return list(filter(None, found))
@@ -228,11 +248,13 @@ def _losing(training: Training, verdict: Verdict) -> Problem:
     problem = training.problem("not_improving", ERROR, STALLED[State.LOSING], cause, fix, None, *keys)
     if training.loop is None or problem.notice is None:
         return problem
+    strength = protection.strength_of(training.tables, training.key)
+    if strength is not None and not strength.is_suspect:
+        return replace(problem, notice=None)  # The verdict compares two models, and either may be an outlier.
     return replace(problem, notice=problem.notice._replace(after_s=CHECK_STARTS_S))
 
 
-def _plateau(training: Training, verdict: Verdict) -> Problem:
-    since = verdict["since_generation"] or verdict["generation"]
-    cause = f'the answer to "Getting stronger?" is "{verdict["answer"]}", with no clear gain since generation {since}'
+def _plateau(training: Training) -> Problem:
+    cause = f"the newest third of its models is less than {FLAT_ELO:.0f} Elo stronger than the third before"
     title = STALLED[State.PLATEAU]
     return training.problem("not_improving", WARNING, title, cause, _way_out(training), None, State.PLATEAU.value)

@@ -16,6 +16,8 @@ from ringraft.state.training.records import (
 )
 
 PROTECTION_SINCE = 9
+LASTING_SINCE = 10
+"""The version since which a check plays several generations, against a typical one."""
 STEERING = frozenset(
     {"on_collapse", "on_plateau", "budget", "generations", "final_games", "games_from"}
     | {"requirements", "stage_requirements"}
@@ -50,10 +52,20 @@ def check_of(tables: TrainingTables, key: str) -> Check | None:
 def fall_of(tables: TrainingTables, key: str) -> Check | None:
     """Return the check that has confirmed a fall, while that lasts."""
     check, strength = check_of(tables, key), strength_of(tables, key)
-    if check is None or not check.fall_elo:
+    if check is None or not check.fall_elo or check.generation <= accepted_generation(tables, key):
         return None
     has_caught_up = strength is not None and strength.is_level and strength.generation > check.generation
     return None if has_caught_up else check
+
+
+def accepted_generation(tables: TrainingTables, key: str) -> int:
+    """Return the generation from which a run is judged, because a user has resumed its loop after a fall; or 0."""
+    record = tables.strengths.get(key)
+    numbers = [0 if record is None else record.strength.accepted]
+    for loop in tables.loops.values():
+        if loop.key == key and not loop.has_ended and stop_cause(loop) is not StopCause.COLLAPSE:
+            numbers.append(stopped_at(loop, StopCause.COLLAPSE))
+    return max((number for number in numbers if not generations.is_abandoned(tables, key, number)), default=0)
 
 
 def stopped_at(loop: LoopRecord, cause: StopCause) -> int:

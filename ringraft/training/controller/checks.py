@@ -24,6 +24,7 @@ from ringraft.training.planners.game import GAME_KEYS
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.planning import PLANNER_FAULTS
 from ringraft.training.ratings import decline
+from ringraft.training.ratings.statistics import Decision
 from ringraft.worker.task import ArgumentError
 
 
@@ -39,11 +40,12 @@ def advance(tables: Tables, key: str) -> NoteCheck | None:
     if loop is None or loop.state != ACTIVE:
         return None
     if check is not None and check.fall_elo:
-        if strength.is_level:
+        if protection.fall_of(tables, key) is None:
             return NoteCheck(key, check, replace(check, fall_elo=0))
         if check.loop_id == loop.loop_id:
             return None
-    if not strength.is_suspect or strength.generation <= decline.WARM_UP_GENERATIONS:
+    too_early = max(decline.WARM_UP_GENERATIONS, protection.accepted_generation(tables, key))
+    if not strength.is_suspect or strength.generation <= too_early:
         return None
     try:
         return _start(tables, loop, strength)
@@ -58,31 +60,35 @@ def _follow(tables: Tables, check: Check) -> Check:
     if step.end is None:
         return check
     result = unpacked_map(step.end.result)
-    if step.end.then is not None or not result.get("passed"):
+    if step.end.then is not None or result.get("decision", Decision.UNDECIDED) == Decision.UNDECIDED:
         return replace(check, step=step.end.then or "")
-    [match] = result["opponents"]
+    match = result["opponents"][0]
     record = (match["losses"], match["draws"], match["wins"])
-    return replace(check, step="", fall_elo=round(match["elo"]["low"]), record=record)
+    fall_elo = round(match["elo"]["low"]) if result["passed"] else 0
+    return replace(check, step="", fall_elo=fall_elo, record=record)
 
 
 def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | None:
     config = settings_of(loop)
     if strength.generation < config.get("first_generation", 1):
         return None
-    suspect = tables.generations[loop.key, strength.generation]
-    ancestors = (tables.generations[loop.key, number] for number in strength.strongest)
-    strongest = next(one for one in ancestors if one.model != suspect.model)
+    suspects = [tables.generations[loop.key, number].model for number in strength.suspects or (strength.generation,)]
+    ancestors = (number for number in strength.strongest if tables.generations[loop.key, number].model not in suspects)
+    strongest = next(ancestors, strength.reference)
+    if not strongest:
+        return None
+    work_id = f"{loop.loop_id}.g{strength.generation}.check"
+    check = Check(loop.loop_id, strength.generation, strongest, work_id, reference=strength.reference)
     settings = Loop.of(config)
     gauntlet = {name: config[name] for name in GAME_KEYS if name in config} | decline.CHECK
     gauntlet |= {
         "planner": "gauntlet",
-        "candidate": strongest.model.hex(),
-        "opponents": [suspect.model.hex()],
+        "candidate": tables.generations[loop.key, check.opponent].model.hex(),
+        "opponents": [model.hex() for model in dict.fromkeys(suspects)],
         "games_per_item": min(settings.games_per_item, GAMES_PER_ITEM),
     }
     if settings.simulations is not None:
         gauntlet["simulations"] = settings.simulations
-    work_id = f"{loop.loop_id}.g{suspect.number}.check"
     step = NewItem(
         WORK_TYPE,
         msgpack.packb(gauntlet),
@@ -95,5 +101,4 @@ def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | 
         # With a generation, its end would count as that of the generation's gate.
         origin=Origin(loop.loop_id, 0, Purpose.STEP),
     )
-    check = Check(loop.loop_id, suspect.number, strongest.number, work_id)
     return NoteCheck(loop.key, tables.strengths[loop.key].check, check, step)

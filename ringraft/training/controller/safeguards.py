@@ -17,12 +17,10 @@ from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.games import loops_of
 from ringraft.training.controller import recovery
 from ringraft.training.history.loops import settings_of
-from ringraft.training.ratings.verdict import RECENT_MIN
+from ringraft.training.ratings.decline import recent_generations
 
 BY: Final = "on_collapse"
 """Stands for the user in the records of an automatic rollback."""
-PLATEAU_GENERATIONS: Final = 3
-"""A plateau must last this long before it pauses a loop, because the verdict of a run that gains can waver."""
 COLLAPSED: Final = "its models have collapsed"
 COLLAPSED_AND: Final = f"{COLLAPSED}, and "
 """Followed by the reason why the loop did not go back."""
@@ -38,18 +36,17 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
         return _go_back(tables, loop, fall, now_wall_ms)
     if (why := why_over_budget(tables, loop, settings.get("budget"))) is not None:
         return _stop(tables, loop, StopCause.BUDGET, why)
-    if settings.get("on_plateau") == "pause" and _has_lasting_plateau(tables, loop):
+    if settings.get("on_plateau") == "pause" and _has_plateau(tables, loop):
         return _stop(tables, loop, StopCause.PLATEAU, "its models have stopped improving")
     return None
 
 
 def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
-    """Return the fall that the loop is about to act on. A user who has resumed the loop accepts the fall."""
+    """Return the fall that the loop is about to act on."""
     fall = protection.fall_of(tables, loop.key)
     if fall is None or fall.loop_id != loop.loop_id or loop.state != ACTIVE:
         return None
-    is_new = fall.generation > protection.stopped_at(loop, StopCause.COLLAPSE)
-    return fall if is_new and settings_of(loop).get("on_collapse") in ("pause", "rollback") else None
+    return fall if settings_of(loop).get("on_collapse") in ("pause", "rollback") else None
 
 
 def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
@@ -69,8 +66,8 @@ def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) ->
         return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED_AND + reason)
 
     last = loop.recovery
-    if last is not None and protection.stopped_at(loop, StopCause.COLLAPSE) <= last.fall.generation:
-        return stop(f"it does not go back again after its rollback to generation {last.fall.strongest}")
+    if last is not None and not _has_got_over(loop, last.fall, fall):
+        return stop(f"it has not passed generation {last.fall.strongest} since it went back there")
     command = recovery.plan(tables, loop, fall.strongest, BY)
     if isinstance(command, Rejected):
         return stop(f"it cannot go back: {command.detail}")
@@ -79,6 +76,11 @@ def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) ->
     if (refusal := recovery.refusal(tables, command)) is not None:
         return stop(f"it cannot go back: {refusal.detail}")
     return replace(command, recovery=Recovery(fall, now_wall_ms, command.restored))
+
+
+def _has_got_over(loop: LoopRecord, earlier: Check, fall: Check) -> bool:
+    """Whether a model has passed the old peak since the rollback for the ``earlier`` fall, or a user has stepped in."""
+    return max(fall.strongest, protection.stopped_at(loop, StopCause.COLLAPSE)) > earlier.generation
 
 
 def _others_with_code(tables: Tables, loop: LoopRecord) -> list[str]:
@@ -91,14 +93,14 @@ def _others_with_code(tables: Tables, loop: LoopRecord) -> list[str]:
     return sorted(keys - {loop.key})
 
 
-def _has_lasting_plateau(tables: Tables, loop: LoopRecord) -> bool:
+def _has_plateau(tables: Tables, loop: LoopRecord) -> bool:
     """A new or resumed loop gets as many generations as the verdict needs to change."""
     strength, check = protection.strength_of(tables, loop.key), protection.check_of(tables, loop.key)
     if strength is None or not strength.plateau_since or (check is not None and check.step):
         return False
     first = settings_of(loop).get("first_generation")
     began = max(first if isinstance(first, int) else 1, protection.stopped_at(loop, StopCause.PLATEAU))
-    return generations.head(tables, loop.key) >= max(strength.plateau_since + PLATEAU_GENERATIONS, began + RECENT_MIN)
+    return generations.head(tables, loop.key) >= began + recent_generations(began)
 
 
 def _stop(tables: Tables, loop: LoopRecord, cause: StopCause, why: str) -> StopLoop:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from ringraft.state.records import GenerationRecord, Strength
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
-from ringraft.training.history.lines import Line, verdict_of
+from ringraft.training.history.lines import Line
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.verdict import RECENT_MIN, State
 
 AGENTS_MAX: Final = 64
 """The most named agents that are listed as distant; as many as a game can have."""
@@ -18,42 +19,69 @@ AGENTS_MAX: Final = 64
 
 def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     """Return None until one of the run's models has played. This takes long, so call it in a thread."""
-    newest = _newest_rated(tables, key, line)
-    if newest is None or key not in tables.configs:
+    start = protection.accepted_generation(tables, key)
+    rated = _rated_since(tables, key, line, start)
+    if not rated or key not in tables.configs:
         return None
-    config = tables.configs[key]
-    were_best = {config.model, *config.former}
-    bests: dict[str, GenerationRecord] = {}
-    for one in protection.line_to(tables, key, newest.number):
-        if one.model in were_best and one.model.hex() in line.rated:
-            bests.setdefault(line.rated[one.model.hex()].model, one)
-    contenders = _contenders(tables, key)
-    known = protection.strength_of(tables, key)
-    candidates = [
-        agent
-        for agent, one in bests.items()
-        if protection.can_go_back_to(tables, one)
-        and (known is None or one.number >= known.generation or one.number in contenders)
-    ]
-    found = decline.assess(line.ratings, line.rated[newest.model.hex()].model, candidates)
+    elos = {one.number: line.rated[one.model.hex()].elo for one in rated}
+    found = decline.assess(list(elos.values()))
+    bests = _bests(tables, key, line, rated[-1].number)
+    # A gate may reject every model for a long time after an accepted fall.
+    peers = [one for one in bests.values() if one.number in elos] or rated
     opponents = _opponents(tables, key, line)
     distant = decline.distant_opponents(line.ratings, list(bests), list(opponents))
-    return Strength(
-        newest.number,
-        tuple(bests[agent].number for agent in found.strongest),
+    strength = Strength(
+        rated[-1].number,
+        _strongest(tables, key, peers, elos),
         found.is_suspect,
         found.is_level,
         tuple(sorted(opponents[agent] for agent in distant)),
-        _plateau_since(tables, key, line, known),
+        _plateau_since(tables, key, list(elos.values())),
     )
+    if tables.version < protection.LASTING_SINCE:
+        return strength
+    strength = replace(strength, accepted=start)
+    if not found.is_suspect:
+        return strength
+    suspects = [one.number for one in reversed(rated[-decline.LASTING :])]
+    earlier = [one.number for one in peers if one.number < suspects[-1]] or list(elos)[: -decline.LASTING]
+    reference = min(earlier, key=lambda number: abs(elos[number] - found.peak_elo))
+    return replace(strength, suspects=tuple(suspects), reference=reference)
 
 
-def _newest_rated(tables: Tables, key: str, line: Line) -> GenerationRecord | None:
-    for number in generations.numbers(tables, key)[::-1]:
-        one = generations.generation(tables, key, number)
-        if one is not None and one.model.hex() in line.rated and not generations.is_abandoned(tables, key, number):
-            return one
-    return None
+def _rated_since(tables: Tables, key: str, line: Line, start: int) -> list[GenerationRecord]:
+    """Return the rated generations from ``start`` on that are not abandoned, oldest first."""
+    numbers = [number for number in generations.numbers(tables, key) if number >= start]
+    records = (generations.generation(tables, key, number) for number in numbers)
+    abandoned = generations.ancestry_of(tables, key).abandoned
+    rated = (one for one in records if one is not None and one.model.hex() in line.rated)
+    return [one for one in rated if not generations.is_within(abandoned, one.number)]
+
+
+def _bests(tables: Tables, key: str, line: Line, newest: int) -> dict[str, GenerationRecord]:
+    """Return those of a generation and its ancestors that have been the best, by their agents and newest first."""
+    config = tables.configs[key]
+    were_best = {config.model, *config.former}
+    bests: dict[str, GenerationRecord] = {}
+    for one in protection.line_to(tables, key, newest):
+        if one.model in were_best and one.model.hex() in line.rated:
+            bests.setdefault(line.rated[one.model.hex()].model, one)
+    return bests
+
+
+def _strongest(
+    tables: Tables, key: str, peers: Sequence[GenerationRecord], elos: Mapping[int, float]
+) -> tuple[int, ...]:
+    """Return the two highest rated generations that the run can go back to, so that one is not the newest."""
+    contenders = _contenders(tables, key)
+    known = protection.strength_of(tables, key)
+    candidates = [
+        one.number
+        for one in peers
+        if known is None or one.number >= known.generation or one.number in contenders
+        if protection.can_go_back_to(tables, one)
+    ]
+    return tuple(sorted(candidates, key=elos.__getitem__, reverse=True)[:2])
 
 
 def _contenders(tables: Tables, key: str) -> set[int]:
@@ -75,11 +103,9 @@ def _opponents(tables: Tables, key: str, line: Line) -> dict[str, str]:
     return rated | {agent: agent for agent in agents[:AGENTS_MAX]}
 
 
-def _plateau_since(tables: Tables, key: str, line: Line, known: Strength | None) -> int:
-    """A trainer that gives the same model again and again has a plateau too, which no verdict shows."""
-    head = generations.head(tables, key)
-    best = generations.number_of(tables, key, tables.configs[key].model)
-    restart = max((one.newest for one in generations.ancestry_of(tables, key).rollbacks), default=0)
-    if head - max(best, restart) < RECENT_MIN and verdict_of(line)["state"] != State.PLATEAU.value:
+def _plateau_since(tables: Tables, key: str, elos: Sequence[float]) -> int:
+    known = protection.strength_of(tables, key)
+    since = 0 if known is None else known.plateau_since
+    if not decline.is_flat(elos, was_flat=bool(since)):
         return 0
-    return known.plateau_since if known is not None and known.plateau_since else head
+    return since or generations.head(tables, key)

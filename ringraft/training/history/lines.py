@@ -104,11 +104,11 @@ def verdict_of(line: Line) -> Verdict:
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
     found = verdict(line.ratings, list(numbers), best)
     if (fall := line.fall) is not None:
-        alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.strongest}."
+        alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
         shown = view(replace(found, state=State.LOSING, peak=None), numbers, best, in_gate, alarm)
         return {**shown, "fall": "confirmed"}
     if (check := line.check) is not None and check.step:
-        alarm = f"Generation {check.generation} seems much weaker than generation {check.strongest}"
+        alarm = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
         shown = view(replace(found, peak=None), numbers, best, in_gate, f"{alarm}, which extra games will check.")
         return {**shown, "fall": "suspected"}
     return view(found, numbers, best, in_gate)

@@ -1,35 +1,43 @@
-"""Finds a run's strongest models, and tells whether its newest has fallen far below them.
+"""Tells from the ratings of a run's generations whether it has fallen, or has stopped gaining.
 
-A generation's own games raise only a suspicion: they are few, and the highest of many ratings is partly luck. A match
-of fresh games, the *check*, then decides. So its error rate alone bounds the false alarms.
+Single models of a healthy run lie hundreds of Elo above or below their neighbours, so no single one counts. The run's
+*level* is the median of some generations in a row, and its *peak* is its highest level. Ratings raise only a suspicion
+of a fall, because each rests on few games. A match of fresh games, the *check*, then decides.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from statistics import fmean, median_low
 from typing import Final
 
 from ringraft.training.ratings.elo import Ratings
 
 FALL_ELO: Final = 300.0
 WOBBLE_ELO: Final = 120.0
-"""A healthy run's models may lie this far below its strongest."""
+"""A model that is rated further below the peak is weak."""
+LASTING: Final = 3
+"""A fall lasts when this many models in a row are weak. It is over when as many are not."""
+LEVEL_SHARE: Final = 0.1
+"""A level is taken over this share of the generations before it, and over at least ``LASTING``."""
 CHECK: Final = {
-    "elo0": WOBBLE_ELO,
+    "elo0": 0.0,
     "elo1": FALL_ELO,
     "alpha": 1e-6,
     "beta": 0.005,
     "games_per_round": 60,
     "num_games": 480,
 }
-"""The gauntlet that the strongest model passes if the newest has fallen.
-
-Even 3,000 checks give a healthy run a false alarm with a chance of at most 0.3 %. One round decides the clear cases.
-"""
-EVIDENCE_MIN: Final = 2.0
-"""The log-likelihood ratio that raises a suspicion, or ends one. Four lost games out of four reach it."""
+"""The gauntlet that a typical model of the peak passes if the newest have fallen. One round decides the clear cases."""
+FLAT_ELO: Final = 50.0
+"""A run has a plateau if its newest third is clearly less than this above the third before."""
+FLAT_ERRORS: Final = 2.58
+"""The standard errors that make it clear: those of a 99 % interval."""
+RECENT_SHARE: Final = 1 / 3
+RECENT_MIN: Final = 10
+"""The newest third of the generations are the recent ones, and at least this many."""
 WARM_UP_GENERATIONS: Final = 3
 """Trainings may run ahead of self-play, so this many models can be trained on nothing but games without a network.
 
@@ -43,32 +51,59 @@ PACE_MODELS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    strongest: tuple[str, ...]
-    """The two with the highest ratings, so that one is an ancestor of the newest."""
+    peak_elo: float
+    """The highest level before the newest ``LASTING`` generations."""
     is_suspect: bool
+    """All of those are weak."""
     is_level: bool
-    """The newest model's games speak against a fall. With few games, it is neither this nor a suspect."""
+    """None of them is."""
 
 
-def assess(ratings: Ratings, newest: str, candidates: Sequence[str]) -> Assessment:
-    """Compare ``newest`` with the strongest of the other ``candidates``. All of them are rated."""
-    strongest = tuple(sorted(candidates, key=ratings.elo_of, reverse=True)[:2])
-    peak = next((model for model in strongest if model != newest), None)
-    if peak is None:
-        return Assessment(strongest, is_suspect=False, is_level=True)
-    evidence = _evidence_of_fall(ratings, newest, ratings.elo_of(peak))
-    return Assessment(strongest, evidence >= EVIDENCE_MIN, evidence <= -EVIDENCE_MIN)
+def assess(elos: Sequence[float]) -> Assessment:
+    """Compare the newest generations with the peak. ``elos`` has the rating of each generation, oldest first."""
+    earlier, newest = elos[:-LASTING], elos[-LASTING:]
+    if not earlier:
+        return Assessment(elos[0], is_suspect=False, is_level=False)
+    peak = peak_elo(earlier)
+    are_weak = [elo < peak - WOBBLE_ELO for elo in newest]
+    return Assessment(peak, is_suspect=all(are_weak), is_level=not any(are_weak))
 
 
-def _evidence_of_fall(ratings: Ratings, model: str, peak_elo: float) -> float:
-    """Return the log-likelihood ratio of a model's games if it is ``FALL_ELO`` below the peak, and if it is level."""
-    evidence = 0.0
-    for match in ratings.matches_of(model):
-        lead = peak_elo - ratings.elo_of(match.opponent)
-        fallen, level = match.chance(lead - FALL_ELO), match.chance(lead)
-        evidence += match.points * math.log(fallen / level)
-        evidence += (match.games - match.points) * math.log((1 - fallen) / (1 - level))
-    return evidence
+def peak_elo(elos: Sequence[float]) -> float:
+    """Return the highest level of these generations."""
+    return max(_levels(elos))
+
+
+def _levels(elos: Sequence[float]) -> Iterator[float]:
+    """The first model is a level by itself, so that a run which is broken from its start has a peak."""
+    yield elos[0]
+    end = 1
+    while end < len(elos):
+        width = max(LASTING, int(LEVEL_SHARE * end))
+        end = min(len(elos), end + width)
+        yield median_low(elos[max(0, end - width) : end])
+
+
+def recent_generations(count: int) -> int:
+    """Return how many of a run's ``count`` generations are the recent ones."""
+    return max(RECENT_MIN, round(RECENT_SHARE * count))
+
+
+def is_flat(elos: Sequence[float], *, was_flat: bool = False) -> bool:
+    """Return whether the run has a plateau. One that it had lasts without the margin, so that it does not flicker."""
+    if len(elos) < RECENT_MIN / RECENT_SHARE:
+        return False
+    count = recent_generations(len(elos))
+    before, recent = elos[-2 * count : -count], elos[-count:]
+    error = math.sqrt((_variance(before) + _variance(recent)) / count)
+    margin = 0.0 if was_flat else FLAT_ERRORS * error
+    return fmean(recent) - fmean(before) + margin < FLAT_ELO
+
+
+def _variance(elos: Sequence[float]) -> float:
+    """``statistics.variance`` computes with fractions, which is slow for thousands of ratings."""
+    mean = fmean(elos)
+    return sum((elo - mean) ** 2 for elo in elos) / (len(elos) - 1)
 
 
 def distant_opponents(ratings: Ratings, bests: Sequence[str], opponents: Sequence[str]) -> list[str]:

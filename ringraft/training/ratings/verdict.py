@@ -18,12 +18,6 @@ FALSE_ALARMS: Final = 0.025
 
 It is half of the promised 5 %, because a dashboard also looks while a generation's games are still coming in.
 """
-RECENT_MIN: Final = 10
-RECENT_MAX: Final = 50
-RECENT_SHARE: Final = 1 / 3
-"""The newest third of the generations are the recent ones, within these two limits."""
-FLAT_ELO: Final = 10.0
-"""Generations without a clear gain, and with clearly less than this each, are a plateau."""
 
 
 class State(StrEnum):
@@ -64,10 +58,11 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
     if not any(map(ratings.of, rated)):
         return Verdict(State.TOO_EARLY)
     at = rated.index(best) if best in rated else len(rated) - 1
-    window = min(max(RECENT_MIN, round(RECENT_SHARE * len(rated))), RECENT_MAX)
+    window = decline.recent_generations(len(rated))
+    is_flat = decline.is_flat([row.elo for row in map(ratings.of, rated) if row is not None])
     newer = len(rated) - 1 - at
     if at == 0:
-        return Verdict(State.PLATEAU if newer >= window else State.TOO_EARLY, rated[0], newer=newer)
+        return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, rated[0], newer=newer)
     # A new best model has no rating games yet. Until it has, one of its recent predecessors stands in.
     for model in reversed(rated[max(1, at - window) : at + 1]):
         older = [one for one in rated[: rated.index(model)] if ratings.are_linked(model, one)]
@@ -83,11 +78,11 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
         _Stretch.of(ratings, new, old, last - place[old])
         for new, old, last in ((model, first, end), (since, first, place[since]), (model, since, end))
     )
-    found = Verdict(_state(gain, earlier, recent), model, first, gain.elo, since, recent.elo, newer)
+    found = Verdict(_state(gain, earlier, recent, is_flat=is_flat), model, first, gain.elo, since, recent.elo, newer)
     if found.state is not State.GAINING:
         return found
-    if (assessment := decline.assess(ratings, model, older)).is_suspect:
-        return replace(found, state=State.UNCLEAR, peak=assessment.strongest[0])
+    if ratings.elo_of(model) < decline.peak_elo([*map(ratings.elo_of, older)]) - decline.WOBBLE_ELO:
+        return replace(found, state=State.UNCLEAR, peak=max(older, key=ratings.elo_of))
     if yardsticks.contradict_gain(ratings, [*older, model]):
         return replace(found, state=State.UNCLEAR, is_contradicted=True)
     return found
@@ -110,12 +105,8 @@ class _Stretch:
     def variance(self) -> float:
         return ((self.elo.high - self.elo.value) / Z_95) ** 2
 
-    @property
-    def is_flat(self) -> bool:
-        return self.generations >= RECENT_MIN and self.elo.low <= 0 and self.elo.high < FLAT_ELO * self.generations
 
-
-def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch) -> State:
+def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch, *, is_flat: bool) -> State:
     """``gain`` consists of ``earlier`` and ``recent``."""
     # Every generation is another chance of a false alarm, also one whose model is rejected, because the best model
     # then gets more games. The k-th may use 1 / (k (k + 1)) of the false alarms, which sums to 1.
@@ -123,7 +114,7 @@ def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch) -> State:
     margin = -NormalDist().inv_cdf(FALSE_ALARMS / (looks * (looks + 1))) * math.sqrt(gain.variance)
     if gain.elo.value < -margin:
         return State.LOSING
-    if gain.is_flat or recent.is_flat:
+    if is_flat:
         return State.PLATEAU
     if gain.elo.value <= margin:
         return State.UNCLEAR
@@ -132,6 +123,4 @@ def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch) -> State:
     expected = ratio * earlier.elo.value
     if recent.elo.low > 0 or recent.elo.value > expected / 2:
         return State.GAINING
-    covariance = (gain.variance - earlier.variance - recent.variance) / 2
-    variance = max(0.0, recent.variance + ratio**2 * earlier.variance - 2 * ratio * covariance)
-    return State.PLATEAU if recent.elo.value + Z_95 * math.sqrt(variance) < expected else State.UNCLEAR
+    return State.UNCLEAR

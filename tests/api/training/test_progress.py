@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ringraft.api.training import progress
-from ringraft.problems.listing import ProblemList
-from ringraft.problems.strength import of_ratings, still_open
+from ringraft.duties.duty import DutyContext
+from ringraft.duties.strength import StrengthWatch
+from ringraft.problems.strength import of_ratings, of_strength
 from ringraft.state.model import Purpose
 from ringraft.training.history import lines
 from ringraft.training.history.lines import Verdicts
@@ -159,21 +160,20 @@ async def train_and_rate(api, count, wins):
 @pytest.mark.parametrize("generations", [2, 40])
 async def test_no_pause_is_advised_for_a_loop_that_ends_soon_or_has_ended(api, generations):
     node, tables = api.node, api.node.replica.machine.tables
-    await train_and_rate(api, 12, 200)
+    await train_and_rate(api, 30, 200)
     loop = await ok(api.post("/loop/start", HEX | {"generations": generations}))
     await control(node)
-    problems = ProblemList(node.clock, lambda: True, lambda: tables)
-    await problems.polled(lambda: of_ratings(tables, Verdicts(node.archive, node.results)), still_open)()
-    [problem] = problems.current()
+    context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
+    await StrengthWatch(context, node.archive, node.results).run()
+    [problem] = of_strength(tables)
     assert ("loop pause" in problem.fix) == (generations == 40)
     await ok(api.post("/loop/cancel", {"id": loop["id"]}))
-    node.clock.advance_ms(1000)
-    assert not problems.current()
+    assert not list(of_strength(tables))
 
 
 @pytest.mark.parametrize(
     ("count", "wins", "answer", "severity"),
-    [(12, 400, "Yes", None), (12, 200, "Not lately", "warning"), (4, 20, "No", "error"), (3, 20, "No", None)],
+    [(12, 400, "Yes", None), (30, 200, "Not lately", "warning"), (4, 20, "No", "error"), (3, 20, "No", None)],
 )
 async def test_a_running_training_that_does_not_improve_is_a_problem(api, count, wins, answer, severity):
     await train_and_rate(api, count, wins)
@@ -191,7 +191,7 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
     assert [(one.kind, one.subject, one.severity) for one in found] == [("not_improving", "hex5_2p", severity)][
         : severity is not None
     ]
-    assert verdict["answer"] == answer and all(answer in one.cause for one in found)
+    assert verdict["answer"] == answer and all(("weaker" in one.cause) == (answer == "No") for one in found)
 
 
 async def test_a_model_whose_gate_is_running_is_not_called_rejected(api):

@@ -21,6 +21,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 from ringraft.state.training import generations, protection
 from ringraft.training.history.lines import Verdicts
+from ringraft.training.ratings.decline import LASTING
 from ringraft.training.ratings.statistics import expected_score
 from tests.api.finishing import archive, control, ok
 from tests.api.training import test_rollback
@@ -30,7 +31,7 @@ from tests.breadth import sampled
 from tests.wording import Naming
 
 run, add = test_rollback.run, test_rollback.add
-KINDS = {"endless": {"endless": True}, "with an end": {"generations": 40}}
+KINDS = {"endless": {"endless": True}, "with an end": {"generations": 60}}
 SIZES = {"num_games": 100, "games_per_item": 100, "window_games": 200, "rating_share": 0.3}
 SUBMITTER = {"Authorization": "Bearer submitter"}
 TYPO = {"width": 100}
@@ -110,12 +111,17 @@ class Toy:
         return report
 
     async def collapse(self, after=4):
-        """Make the typing error, and work until its first model has played. Return the last good generation."""
+        """Make the typing error, and work until its fall has lasted. Return the last good generation."""
         await self.until(after)
         await self.set(params=TYPO)
         good = after + (self.loop.order is None)  # Its next training is in the queue already.
-        await self.until(good + 1)
+        await self.until(good + LASTING)
         return good
+
+    async def step(self, *gains):
+        """Train a generation with each of these gains."""
+        for self.gain in gains:
+            await self.until(generations.newest(self.run.tables, KEY) + 1)
 
     async def verdict(self):
         await archive(self.run.api.node)
@@ -133,23 +139,39 @@ def toy(run):
 @pytest.mark.parametrize("run", sampled(["state", "model"], usual=["state"]), indirect=True)
 @pytest.mark.parametrize("gate", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_typing_error_is_undone_and_told_once_and_a_second_fall_pauses(run, toy, kind, gate):
+async def test_a_typing_error_is_undone_and_told_once_and_a_fall_from_the_same_peak_pauses(run, toy, kind, gate):
     await toy.start(kind, gate=gate, on_collapse="rollback")
     good = await toy.collapse()
-    assert toy.rollbacks == [(good + 1, good)] and toy.loop.state == "ACTIVE"
+    assert toy.rollbacks == [(good + LASTING, good)] and toy.loop.state == "ACTIVE"
     assert toy.problems["rolled_back"].cause == Naming(f"to generation {good}", "params.width from 100 to 1")
     assert all(rule.selection.generations[0] > good for rule in run.tables.exclusions[KEY].rules)
-    await toy.until(good + 3)
-    assert toy.elos[run.tables.configs[KEY].model.hex()] == toy.elos[run.model(good)] + 2 * toy.gain
-    assert (await toy.verdict())["answer"] == "Yes" and list(toy.told.values()) == ["rolled_back"]
-    good = await toy.collapse(good + 3)
+    assert list(toy.told.values()) == ["rolled_back"]
+    toy.gain = -10
+    await toy.collapse(good + LASTING + 1)
     assert toy.loop.state == "PAUSED" and len(toy.rollbacks) == 1 and not toy.wants_machines()
-    assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming("again")
+    assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming(f"not passed generation {good}")
     assert toy.problems["models_collapsed"].fix.endswith(f"ringraft loop recover {KEY}@{good}")
     await run.post("/loop/recover", id=toy.id, to=good)
-    await toy.until(good + 2)
-    assert toy.elos[run.model(good + 2)] == toy.elos[run.model(good)] + toy.gain
+    await toy.step(150)
+    assert toy.elos[run.model(generations.newest(run.tables, KEY))] == toy.elos[run.model(good)] + toy.gain
     assert (toy.problems, toy.loop.why) == ({}, "")
+
+
+async def test_a_loop_goes_back_again_once_it_has_passed_the_old_peak(run, toy):
+    await toy.start(on_collapse="rollback")
+    first = await toy.collapse()
+    await toy.step(150, 150)
+    assert toy.elos[run.tables.configs[KEY].model.hex()] == toy.elos[run.model(first)] + 2 * toy.gain
+    assert (await toy.verdict())["answer"] == "Yes"
+    second = await toy.collapse(first + LASTING + 2)
+    assert [to for _, to in toy.rollbacks] == [first, second] and toy.loop.state == "ACTIVE"
+
+
+@pytest.mark.parametrize("gate", [False, True])
+async def test_single_weak_or_lucky_models_are_no_collapse(run, toy, gate):
+    await toy.start(gate=gate, on_collapse="rollback")
+    await toy.step(150, 150, 0, 0, -350, 350, -350, 0, 350, 400, -400, 0, 0)
+    assert (protection.check_of(run.tables, KEY), toy.told) == (None, {})
 
 
 async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(run, toy):
@@ -160,13 +182,11 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     await toy.set(judge_games=50)
     await toy.until(5)
     window = {file for one in _of_windows(run.tables, KEY, ()) if one.by.startswith("the") for file in one.files}
-    toy.gain = -300
-    await toy.until(6)
-    assert toy.problems["models_collapsed"].cause == Naming("generation 6", "generation 5")
+    await toy.step(-450, 0, 0)
+    assert toy.problems["models_collapsed"].cause == Naming("generation 8", "generation 4")
     assert (await toy.verdict())["answer"] == "No"
-    assert verdict_text(await toy.verdict()).startswith("No. Generation 6 fell ")
+    assert verdict_text(await toy.verdict()).startswith("No. Generation 8 fell ")
     assert await of_ratings(run.tables, Verdicts(node.archive, node.results)) == []
-    toy.gain = 0
     await toy.until(11)
     assert generations.kept(run.tables, KEY) == [2, 5, 10, 11] and list(toy.told.values()) == ["models_collapsed"]
     node.cluster.append(Command(Configure(replace(run.tables.limits, training_window=1))))
@@ -178,30 +198,51 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     assert (await run.post("/loop/recover", id=toy.id, to=5))["generation"] == 5 and toy.problems == {}
 
 
-async def test_a_resumed_loop_is_not_paused_for_the_same_fall_which_ends_when_it_catches_up(run, toy):
-    await toy.start(on_collapse="pause")
-    await toy.collapse()
-    assert toy.loop.state == "PAUSED" and toy.problems["models_collapsed"].cause == Naming("width from 1 to 100")
+@pytest.mark.parametrize("gate", [False, True])
+async def test_after_a_fall_is_accepted_the_next_is_measured_from_the_new_level(run, toy, gate):
+    await toy.start(gate=gate, on_collapse="pause")
+    await toy.step(150, 150, 0, 0, -300, 0, 0)
     assert toy.problems["models_collapsed"].cause.endswith("so its loop has paused itself")
-    await toy.set(params={"width": 1})
+    await toy.set(on_collapse="rollback")
     await run.post("/loop/resume", id=toy.id)
-    await toy.until(9)
+    await toy.step(0, 50, 0, 0)
     assert (toy.loop.state, toy.problems, toy.rollbacks) == ("ACTIVE", {}, [])
     assert list(toy.told.values()) == ["models_collapsed"]
+    await toy.step(-500, 0, 0)
+    [(left, to)] = toy.rollbacks
+    assert left == 14 and toy.elos[run.model(to)] == 50 and list(toy.told.values())[-1] == "rolled_back"
+
+
+async def test_after_a_fall_is_accepted_a_plateau_is_measured_from_the_new_level(run, toy):
+    await toy.start(on_collapse="pause", on_plateau="pause")
+    await toy.collapse()
+    assert toy.problems["models_collapsed"].cause == Naming("width from 1 to 100")
+    await toy.set(params={"width": 1})
+    await run.post("/loop/resume", id=toy.id)
+    toy.gain = 0
+    await toy.until(60)
+    assert toy.loop.why == Naming("stopped improving") and generations.newest(run.tables, KEY) == 7 + 29
+
+
+async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
+    await toy.start()
+    await toy.step(150, 0, 0, 0, -300, 0, 0, 300, 0)
+    assert list(toy.problems) == ["models_collapsed"]
+    await toy.step(0)
+    assert toy.problems == {}
 
 
 async def test_a_dip_is_checked_and_is_no_collapse(run, toy):
     await toy.start(on_collapse="rollback")
-    await toy.until(4)
-    toy.gain = -100
-    await toy.until(5)
-    await run.post("/elo/result", **TOY, candidate=run.model(5), opponent=run.model(4), wins=0, losses=40)
+    await toy.step(150, 0, 0, 0, -50, 0, 0)
+    for number in (5, 6, 7):
+        await run.post("/elo/result", **TOY, candidate=run.model(number), opponent=run.model(1), wins=0, losses=100)
     await toy.read_ratings()
-    assert verdict_text(await toy.verdict()).split(". ")[1] == Naming("Generation 5", "generation 4", "will check")
-    await toy.until(5)
+    assert verdict_text(await toy.verdict()).split(". ")[1] == Naming("Generation 7", "will check")
+    await toy.until(7)
     assert "fall" not in await toy.verdict()
     check = protection.check_of(run.tables, KEY)
-    assert (check.generation, check.step, toy.told, toy.rollbacks) == (5, "", {}, [])
+    assert (check.generation, check.step, toy.told, toy.rollbacks) == (7, "", {}, [])
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
@@ -212,24 +253,24 @@ async def test_bad_code_is_taken_back_with_its_games_unless_another_run_has_it_t
         await run.post("/loop/pause", id=(await run.post("/loop/start", **TOY, name="other", endless=True))["id"])
     await add("broken")
     late = (await run.post("/work/claim", node_id="w2", work_types=["selfplay"]))["work"]
-    await toy.until(5)
+    await toy.until(7)
     if is_shared:
         assert toy.loop.why == Naming(f"{KEY}:other") and run.tables.games["toy"].version == 2
         assert (await run.post("/loop/recover", id=toy.id))["warnings"] == [Naming("version 1")]
     assert (await run.api.post("/work/complete", await run.report(late)))[0] != 200
-    await toy.until(6)
+    await toy.until(8)
     games = (await run.get("/datasets/toy/items"))["items"]
-    assert [one["version"] for one in games] == [1] * 5 and (await run.get("/datasets/toy"))["excluded"]["games"] == 100
-    assert toy.elos[run.model(6)] == toy.elos[run.model(4)] + toy.gain
+    assert [one["version"] for one in games] == [1] * 5 and (await run.get("/datasets/toy"))["excluded"]["games"] == 300
+    assert toy.elos[run.model(8)] == toy.elos[run.model(4)] + toy.gain
 
 
 @pytest.mark.parametrize(("kind", "gate"), [("endless", False), ("with an end", True)])
 async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, toy, kind, gate):
     toy.gain = 0
     await toy.start(kind, gate=gate, on_plateau="pause")
-    await toy.until(25)
+    await toy.until(45)
     paused_at = generations.newest(run.tables, KEY)
-    assert toy.loop.state == "PAUSED" and paused_at > 10 and not toy.wants_machines()
+    assert toy.loop.state == "PAUSED" and paused_at == 30 and not toy.wants_machines()
     assert toy.problems["not_improving"].fix.endswith(f"ringraft loop resume {KEY}")
     await run.post("/loop/resume", id=toy.id)
     await toy.until(paused_at + 2)

@@ -1,9 +1,10 @@
 """Falls, pairings and circles in runs whose true strengths are known."""
 
-import numpy as np
+import random
+
 import pytest
 
-from bench import falls
+from bench import opponents
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.fit import rate
 from ringraft.training.ratings.verdict import State, verdict
@@ -12,20 +13,47 @@ from tests.training.ratings.simulated import chain, match
 MODELS = [f"g{number}" for number in range(12)]
 
 
-def test_a_check_confirms_a_fall_and_no_wobble():
-    gaps = np.repeat([[decline.FALL_ELO], [decline.WOBBLE_ELO]], 30_000, axis=1)
-    fallen, wobbling = falls.confirmed_falls(gaps, np.random.default_rng(0)).mean(axis=1)
-    assert fallen > 0.99 and wobbling == 0
+def scattered(curve, seed):
+    rng = random.Random(seed)
+    return [elo + rng.gauss(0, 65) for elo in curve]
 
 
-def test_a_slow_decline_is_measured_from_the_peak():
-    run = falls.WatchedRun([0, 200, 400, 600, *range(550, 249, -50)], seed=0)
-    found = [run.check()[0] for _ in run.generations()]
-    assert not any(found[:6]) and found[-1]
+@pytest.mark.parametrize(
+    ("elos", "is_suspect", "is_level"),
+    [
+        ([0] * 20 + [-350], False, False),
+        ([0] * 20 + [-350, -350], False, False),
+        ([0] * 20 + [-300] * 3, True, False),
+        ([0] * 20 + [-300] * 200, True, False),
+        ([0] * 20 + [-300] * 5 + [0], False, False),
+        ([0] * 20 + [-300] * 5 + [0] * 3, False, True),
+        ([0] * 20 + [400] + [0] * 3, False, True),
+        ([0] + [-600] * 9, True, False),
+        ([*range(0, 600, 20), *range(600, 400, -5)], True, False),
+    ],
+    ids=["one", "two", "three", "long ago", "one back", "three back", "a lucky one", "from the start", "slowly"],
+)
+def test_only_a_lasting_fall_below_the_peak_is_suspect(elos, is_suspect, is_level):
+    found = decline.assess(elos)
+    assert (found.is_suspect, found.is_level) == (is_suspect, is_level)
+
+
+@pytest.mark.parametrize("count", [300, 3000])
+def test_a_plateau_does_not_depend_on_the_length_of_a_generation(count):
+    gaining = scattered([1500 * number / count for number in range(count)], seed=0)
+    stopped = scattered([1500 * min(number / count, 0.4) for number in range(count)], seed=0)
+    assert not any(decline.is_flat(gaining[: count * tenths // 10]) for tenths in range(1, 11))
+    assert decline.is_flat(stopped)
+
+
+def test_a_plateau_lasts_until_the_run_gains():
+    unclear = [-100, 100] * 10 + [-80, 120] * 5
+    assert not decline.is_flat(unclear) and decline.is_flat(unclear, was_flat=True)
+    assert not decline.is_flat([0] * 20 + [60] * 10, was_flat=True)
 
 
 def test_few_rating_games_go_to_distant_players():
-    run = falls.WatchedRun(range(0, 2000, 250), seed=0)
+    run = opponents.WatchedRun(range(0, 2000, 250), seed=0)
     for _ in run.generations():
         run.watch()
     assert run.distant_games < run.rating_games / 3

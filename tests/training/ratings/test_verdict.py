@@ -39,7 +39,7 @@ def test_a_steady_gain_is_seen_within_twenty_generations():
     assert final_states([30] * 19, games=40)[State.GAINING] >= 0.85 * RUNS
 
 
-@pytest.mark.parametrize("gains", [[30] * 30 + [0] * 20, [0] * 40], ids=["stops", "never"])
+@pytest.mark.parametrize("gains", [[30] * 30 + [0] * 90, [0] * 120], ids=["stops", "never"])
 def test_a_plateau_is_seen(gains):
     assert final_states(gains)[State.PLATEAU] >= 0.8 * RUNS
 
@@ -66,9 +66,10 @@ def test_the_previous_best_stands_in_until_the_new_one_has_rating_games():
         (chain(2, 22, 18), 2, "g1", State.UNCLEAR),
         (chain(2, 10, 30), 2, "g1", State.LOSING),
         (chain(20, 20, 20), 20, "g19", State.UNCLEAR),
-        (chain(11, 20, 20), 11, "g0", State.PLATEAU),
+        (chain(11, 20, 20), 11, "g0", State.TOO_EARLY),
+        (chain(30, 20, 20), 30, "g0", State.PLATEAU),
         (chain(200, 24, 16), 200, "g199", State.GAINING),
-        (chain(30, 30, 10), 30, "g19", State.PLATEAU),
+        (chain(30, 30, 10), 30, "g19", State.UNCLEAR),
     ],
 )
 def test_clear_cases(known, count, best, state):
