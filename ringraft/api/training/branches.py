@@ -83,6 +83,11 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
             unless = "unless you give them, or keep_settings=true"
             found.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
     if _variant(key) != _variant(forked_from[0]):
+        if own is not None and (games := unlisted(tables, own).games):
+            found.append(
+                f"the fork gets no games of {forked_from[0]}, but its totals go on from their {games:,}, "
+                "as the trainer's state expects"
+            )
         return found
     if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals[0]:
         found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")

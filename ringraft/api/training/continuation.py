@@ -20,6 +20,7 @@ from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.change import differences
 from ringraft.training.controller.recovery import as_it_trained
+from ringraft.training.history.changes import original
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import settings_of
 
@@ -46,23 +47,12 @@ def _trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | No
     return None if loop is None else as_it_trained(tables, loop, generation)
 
 
-def _original(tables: Tables, key: str, number: int) -> GenerationRecord | None:
-    """Return a generation as the run that trained it has it. A fork begins with a copy of another run's."""
-    seen = {key}
-    while (parent := generations.ancestry_of(tables, key).forked_from) is not None:
-        if parent[1] != number or parent[0] in seen:
-            break
-        key = parent[0]
-        seen.add(key)
-    return generations.generation(tables, key, number)
-
-
 def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
     """Fill a request with those ``names`` of the old settings that it leaves out. Raises Problem."""
     run, number = key, generations.head(tables, key)
     if "from" in body:
         run, number, _ = fork_point(tables, key, body)
-    generation = _original(tables, run, number)
+    generation = original(tables, run, number)
     if generation is None or (earlier := _trainer_of(tables, generation)) is None:
         trained = body.get("from", key)
         raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {trained} is on record; leave it out")

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 ABOUT_RUNS = (
     "A run is a line of training with its own games and models. It is written GAME, or GAME:NAME for each further run "
     "of that game, and @N after it is its generation N. GAME may be a variant: a game with a number of players, such "
-    "as hex8_2p."
+    "as hex8_2p. It may name a board, as in discs.hex7 or discs.hex7_3p."
 )
 OLDER_OPTIONS = {
     "config": click.option("--config", hidden=True),

@@ -204,7 +204,7 @@ async def _start_all(client: Client, kind: Kind, body: dict[str, Any], *, wait: 
     await warn_of_missing_models(client, body)
     warn([f"{', '.join(variants)}: {warning}" for warning, variants in variants_by_warning.items()])
     for row in rows:
-        if row["id"] is None:
+        if wait and row["id"] is None:
             echo_err(f"{row['variant']} was not started: {row['error']}")
     for row in rows:
         if wait and row["id"] is not None:

@@ -6,6 +6,7 @@ from typing import Any
 
 from ringraft.responses.parts import RunChange
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
 from ringraft.state.training.boards import board_of, registered_name
@@ -41,16 +42,27 @@ def changes_view(tables: Tables, key: str) -> list[RunChange]:
     return rows
 
 
+def original(tables: Tables, key: str, number: int) -> GenerationRecord | None:
+    """Return a generation as the run that trained it has it. A fork begins with a copy of another run's."""
+    generation, seen = generations.generation(tables, key, number), {key}
+    while generation is not None and (parent := generations.ancestry_of(tables, generation.key).forked_from):
+        if parent[1] != number or parent[0] in seen:
+            break
+        seen.add(parent[0])
+        copied = generations.generation(tables, *parent)
+        generation = copied if copied is not None and copied.model == generation.model else None
+    return generation
+
+
 def settings_at(tables: Tables, key: str, number: int) -> dict[str, Any]:
     """Return the loop's settings and the game's parameters that trained a generation, as far as the record goes."""
-    generation = generations.generation(tables, key, number)
-    loop = newest_loop(tables, key)
-    if generation is None or loop is None or not generation.work_id:
+    generation = original(tables, key, number)
+    if generation is None or not generation.work_id or (loop := newest_loop(tables, generation.key)) is None:
         return {}
     settings = changes.settings_before(loop, changes.changes_after(tables, generation))
     for game in versions_of(tables, registered_name(tables, loop.class_key)):
         if game.version == generation.game_version:
             described = unpacked_map(game.description)
-            of_board = described.get("boards", {}).get(board_of(tables, key))
+            of_board = described.get("boards", {}).get(board_of(tables, loop.key))
             settings = changes.named_params(described.get("params")) | changes.named_params(of_board) | settings
     return dict(sorted(settings.items()))

@@ -249,6 +249,7 @@ EVERY_OP_SINCE_9 = (
 )
 """The commands that version 9 introduced or gave a new field."""
 EVERY_OP_SINCE_10 = (
+    ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", boards=("hex7", "square8")),
     ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),
     ops.ExcludeResults("nim_2p", ResultSelection("gauntlet-1", "greedy", "w7", 5, 9), "ada", "why"),
     ops.ExcludeMatch("nim_2p", "gauntlet-1", "ada", "why"),

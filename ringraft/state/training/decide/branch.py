@@ -26,6 +26,7 @@ from ringraft.state.training.decide.generation import Ledger
 from ringraft.state.training.decide.promotion import promote_in
 from ringraft.state.training.decide.rollback import rules_for_copy
 from ringraft.state.training.exclusions import up_to
+from ringraft.state.training.health import NEW_GAMES_SINCE
 from ringraft.state.training.pages import items_of, with_item
 from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageRecord, GenerationRecord, TrainingTables
 
@@ -115,6 +116,7 @@ def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: 
     if key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return FULL
     source, own = games_of(tables, found.key), DatasetRecord(key, at.index)
+    size = (tables.datasets.get(found.key) or source).window
     is_other_variant = not _is_same_variant(key, found.key)
     if is_other_variant and not found.state:
         return {("dataset", key): own}
@@ -125,9 +127,10 @@ def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: 
             return {("dataset", key): own}
         # Trainers pace themselves by the totals, so those go on.
         page = GamesPageRecord(key, 0, found.span[2], b"")
+        if tables.version >= NEW_GAMES_SINCE:
+            own = replace(own, window=size)  # Without one, those games would count as new to this run.
         return {("dataset", key): replace(own, totals=page.before, end_page=1), ("games_page", (key, 0)): page}
     inherited = min(found.position, source.inherited) if source.key == found.key else found.position
-    size = (tables.datasets.get(found.key) or source).window
     rules = rules_for_copy(tables, source.key, found.number if source.key == found.key else None)
     return _copied(tables, source, replace(own, window=size, inherited=inherited), found.position, rules)
 
