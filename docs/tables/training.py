@@ -55,6 +55,7 @@ GAMES = {
     "Registered games": f"{game.GAMES_MAX}",
     "Earlier versions of a game that are kept": f"{game.VERSIONS_KEPT}",
     "game.yaml": f"{size(manifest.BYTES_MAX)}, {document.DEPTH_MAX} levels deep",
+    "Boards of a game": f"{manifest.BOARDS_MAX}; `GAME.BOARD` has at most {manifest.BOARD_CHARS_MAX} characters",
     "A fixed agent's name": f"{manifest.AGENT_CHARS_MAX} letters, digits, `_`, `.` and `-`",
     "A game's directory, without ignored files": f"{size(bundle.BUNDLE_BYTES_MAX)}, {bundle.BUNDLE_FILES_MAX:,} files",
     "`{state}`": f"`data.file_bytes_max` in all, {checkpoint_files.ENTRIES_MAX:,} files",
