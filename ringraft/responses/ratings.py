@@ -59,7 +59,16 @@ class SetAside(TypedDict):
     cause: str
 
 
+class VoidGames(TypedDict):
+    node_id: str
+    void: int
+    games: int
+    """The void games are among them."""
+
+
 class MatchWorkers(TypedDict):
+    void_games: NotRequired[list[VoidGames]]
+    """The workers that had any in the cluster's newest 5,000 results. Left out while the archive is busy."""
     set_aside: list[SetAside]
     available: int | None
     has_slow_second: bool
@@ -167,6 +176,8 @@ class Verdict(Words):
     recent_gain: Interval | None
     since_generation: int | None
     newer_models: int
+    uneven_score: NotRequired[float]
+    """The score of agents against themselves, if it is clearly not the even 0.5. No rating holds then."""
     fall: NotRequired[Literal["suspected", "confirmed"]]
     """A model is far below its strongest ancestor. `detail` then begins with that, and includes the gain."""
 

@@ -414,6 +414,8 @@ class Gauntlet(PlanStatus, GauntletFigures, total=False):
     opponents: list[Opponent]
     set_aside: dict[str, int]
     """By worker: its games that do not count."""
+    void: dict[str, int]
+    """By worker: the games that it reported without a result."""
 
 
 class SearchFigures(TypedDict, total=False):
@@ -516,6 +518,8 @@ class LoopRow(PlanRow, LoopFigures, LoopUsage):
 class Loop(Plan, LoopReport, LoopUsage):
     abandoned: NotRequired[list[GenerationRange]]
     """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
+    threshold: float
+    """The ``scaled_score`` that passes the gate, where 0.5 is even. An entry's ``score`` is its points per game."""
     created_at: NotRequired[Time]
 
 

@@ -197,12 +197,20 @@ async def history(call: Call) -> Page[RatedResult]:
 
 
 async def workers(call: Call) -> MatchWorkers:
-    """Return the workers whose results do not count."""
+    """Return the workers whose results do not count, and those that report void games."""
     tables = call.node.replica.machine.tables
     variant = call.query.get("config")
     with contextlib.suppress(Problem):  # The workers that are set aside are listed for an unknown game too.
         variant = variant and variants.resolved(tables, variant)
-    return workers_view(tables, variant)
+    answer = workers_view(tables, variant)
+    if (results := call.node.results) is not None:
+        with contextlib.suppress(ArchiveBusy):
+            answer["void_games"] = [
+                {"node_id": node_id, "void": void, "games": games}
+                for node_id, void, games in await results.void_by_worker(variant)
+                if void
+            ]
+    return answer
 
 
 def _bad_cursor() -> Problem:

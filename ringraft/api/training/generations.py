@@ -31,6 +31,7 @@ from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.training.history.generations import generation_view, rollback_line
+from ringraft.training.history.loops import scaled_score
 
 PAGE_DEFAULT = 100
 GENERATION = Integer(1, INTEGER_MAX)
@@ -141,9 +142,13 @@ def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRec
     """
     key, record = target.key, tables.configs.get(target.key)
     were_best = {record.model, *record.former, *record.recalled} if record else set()
-    histories = (unpacked_map(one.report).get("history", ()) for one in tables.loops.values() if one.key == key)
-    entries = (one for history in histories for one in history if one.get("promoted") is False)
-    scores = {one.get("number"): one["score"] for one in entries if one.get("score") is not None}
+    scores = {
+        entry.get("number"): scaled_score(entry["score"], loop)
+        for loop in tables.loops.values()
+        if loop.key == key
+        for entry in unpacked_map(loop.report).get("history", ())
+        if entry.get("promoted") is False and entry.get("score") is not None
+    }
 
     def fault(one: GenerationRecord) -> str:
         if one.number in scores:

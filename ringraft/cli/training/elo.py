@@ -9,7 +9,7 @@ import click
 from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, echo_err, print_fields, printed, render
+from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_fields, printed, render
 from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
@@ -136,16 +136,34 @@ commands.read(
          "no results yet"),
     example="elo history hex8 --limit 20", options=[RUN, LIMIT],
 )  # fmt: skip
+SET_ASIDE = Rows(
+    "set_aside",
+    {
+        "NODE": "node_id",
+        "!REASON": lambda row: REASONS.get(row["reason"], row["reason"]),
+        "CAUSE": "cause",
+        "SINCE": lambda row: ago(row["since"]) or "always",
+    },
+    "all workers' results count",
+)
+VOID_GAMES = Rows("void_games", {"NODE": "node_id", "VOID GAMES#": "void", "RECENT GAMES#": "games"})
+
+
+def _print_workers(answer: Answer) -> None:
+    SET_ASIDE(answer)
+    if answer.get("void_games") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
+        VOID_GAMES(answer)
+
+
 commands.read(
-    "workers", Ratings.workers, "List the workers whose match results do not count.\n\n"
-    "They are banned, or out of service for matches because their results differ from the other workers'. "
+    "workers",
+    Ratings.workers,
+    "List the workers whose match results do not count, and those with void games.\n\n"
+    "The former are banned, or out of service for matches because their results differ from the other workers'. "
     "'ringraft node unban' brings them back.",
-    Rows("set_aside", {"NODE": "node_id", "!REASON": lambda row: REASONS.get(row["reason"], row["reason"]),
-                       "CAUSE": "cause",
-                       "SINCE": lambda row: ago(row["since"]) or "always"},
-         "all workers' results count"),
+    _print_workers,
     example="elo workers",
-)  # fmt: skip
+)
 
 
 @elo.command()

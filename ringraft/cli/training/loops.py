@@ -50,7 +50,7 @@ STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at", "endless", "files",
     "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models", "run_changes",
-    "unpriced_share", "verdict",
+    "threshold", "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -100,6 +100,8 @@ def _outcome(entry: Report) -> str:
         return "promoted"
     if entry["model"] == entry.get("against"):
         return "same as the best"
+    if entry.get("is_undecided"):
+        return "undecided"
     return "overtaken" if entry.get("is_overtaken") else "rejected"
 
 
@@ -149,6 +151,7 @@ def _shown(report: Report) -> Report:
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
         "best": _best_text(report.get("best"), rated),
+        "gate": _gate_text(report),
         "final": final and _final_text(report, final),
         "abandoned": generations_text(report["abandoned"]) if report.get("abandoned") else None,
         "items": ", ".join(f"{count:,} {state.lower()}" for state, count in report.get("items", {}).items()),
@@ -192,6 +195,20 @@ def _run_time_text(report: Report) -> str:
     return ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in report.get("busy_s", {}).items())
 
 
+def _gate_score(entry: Report) -> str | None:
+    """An older voter has only the points per game."""
+    score = entry.get("scaled_score", entry["score"])
+    return None if score is None else f"{score:g}"
+
+
+def _gate_text(report: Report) -> str | None:
+    if all(entry["score"] is None for entry in report.get("history", ())):
+        return None
+    if "threshold" not in report:
+        return None
+    return f"a score of {report['threshold']:g} passes, and 0.5 is even"
+
+
 def _history_table(shown: Report) -> tuple[Rows, ...]:
     """A loop without a gate has ratings in place of the gate's columns."""
     history = shown.get("history", ())
@@ -202,7 +219,7 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
         "MODEL": lambda row: row["model"][:HASH_CHARS],
     }
     if has_gate:
-        columns["GATE SCORE#"] = lambda row: None if row["score"] is None else f"{row['score']:g}"
+        columns["GATE SCORE#"] = _gate_score
         columns |= interval_columns("GATE ELO#", "elo")
     columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Mapping
-from typing import Any, cast
+from typing import Any, Final, cast
 
+from ringraft.games.description import players_of
+from ringraft.games.loop_fields import THRESHOLD
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopFigures, LoopReport
 from ringraft.state.payloads import unpacked_map
@@ -23,6 +25,9 @@ from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import loop
 from ringraft.training.planners.rounds.reports import report_running
+from ringraft.training.ratings.statistics import between_two
+
+SCORE_DIGITS: Final = 4
 
 
 def run_or_id(tables: Tables, record: LoopRecord) -> str:
@@ -83,12 +88,16 @@ def loop_view(
             entry["is_abandoned"] = True
         if is_overtaken(entry, report["history"]):
             entry["is_overtaken"] = True
+        entry["scaled_score"] = scaled_score(entry.get("score"), record)
+    if final := report.get("final"):
+        final["scaled_score"] = scaled_score(final.get("score", {}).get("value"), record)
     return {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
         **first_fields(config),
         "config": record.key,
         **report,
+        "threshold": config.get("threshold", THRESHOLD),
         "games": usage.games,
         "abandoned": abandoned_view(tables, record.key),
         "use": use_view(tables.datasets.get(record.key)),
@@ -128,6 +137,13 @@ def _step_report(record: LoopRecord, lookup: Lookup) -> Json:
         return {"state": step["state"].lower()}
     step = {**step, "config": loop.changed(step["config"], unpacked_map(record.changes))}
     return report | {"next": step["work_id"]} | progress_of(step, report_running, lookup)
+
+
+def scaled_score(points: object, record: LoopRecord) -> float | None:
+    """Convert the points per game to the scale of ``threshold``, where 0.5 is even for any number of players."""
+    if not isinstance(points, int | float) or not 0 <= points <= 1:
+        return None
+    return round(between_two(points, players_of(record.class_key)), SCORE_DIGITS)
 
 
 def is_overtaken(entry: Json, history: list[Json]) -> bool:

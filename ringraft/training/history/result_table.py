@@ -332,12 +332,12 @@ def _since(set_aside: Mapping[str, int]) -> str:
 
 
 def void_by_worker(connection: sqlite3.Connection, config: str | None) -> list[VoidGames]:
-    """The workers with void games among the newest ``VOID_RESULTS`` results, those with the most first."""
+    """Each worker's games among the newest ``VOID_RESULTS`` results, those with the most void games first."""
     where = "" if config is None else f"AND +{_OF_VARIANT}"
     sql = (
-        "SELECT node, SUM(void) AS void_games, TOTAL(void) + TOTAL(IFNULL(wins + draws + losses, 1)) "
+        "SELECT node, IFNULL(SUM(void), 0) AS void_games, TOTAL(void) + TOTAL(IFNULL(wins + draws + losses, 1)) "
         f"FROM game_result {_DETAIL} WHERE id > ? AND node NOT NULL {where} "
-        "GROUP BY lower(node) HAVING void_games > 0 ORDER BY void_games DESC, node"
+        "GROUP BY lower(node) ORDER BY void_games DESC, node"
     )
     values = (last_row(connection) - VOID_RESULTS, *(() if config is None else (config,)))
     return [VoidGames(node, void, int(games)) for node, void, games in connection.execute(sql, values)]

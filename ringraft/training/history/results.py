@@ -157,7 +157,7 @@ class Results:
         return counts
 
     async def void_by_worker(self, config: str | None) -> list[result_table.VoidGames]:
-        """The workers whose recent matches had void games, in one variant or in all. Raises ArchiveBusy."""
+        """The void games of each worker's recent matches, in one variant or in all. Raises ArchiveBusy."""
         return await self._archive.read(partial(result_table.void_by_worker, config=config))
 
     async def _on_thread(self, work: Callable[[], T]) -> T:

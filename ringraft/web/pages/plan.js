@@ -132,14 +132,22 @@ function loopButton({ id, state }) {
 
 const interval = (elo) =>
   elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
+const EVEN = "50% is even";
+const score = (share) => percent(Number.isFinite(share) ? 100 * share : null);
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
 
 function outcome(entry) {
   if (entry.is_abandoned) return badge("Abandoned");
   if (entry.promoted) return badge("Promoted", "green");
   if (entry.model === entry.against) return badge("Same as the best");
+  if (entry.is_undecided) return badge("Undecided", "amber");
   return badge(entry.is_overtaken ? "Overtaken" : "Rejected");
 }
+
+const voidByWorker = (report) =>
+  Object.entries(report.void ?? {})
+    .map(([worker, games]) => `${count(games)} on ${worker}`)
+    .join(", ");
 
 function gauntlet(report) {
   const nameOf = namerOf(report.models);
@@ -151,7 +159,7 @@ function gauntlet(report) {
         [isCheck(report.id) ? "Checked model" : "Candidate", nameOf(judgedBy(report))],
         ["Games", count(report.games)],
         !isCheck(report.id) && ["Wins / draws / losses", record(report)],
-        report.errors > 0 && ["Broken games", count(report.errors)],
+        report.errors > 0 && ["Games without a result", count(report.errors), voidByWorker(report)],
       ),
     ),
     card(
@@ -185,7 +193,8 @@ function loop(report) {
         ["Generations finished", endless ? count(finished) : ofTotal(finished, generations), endless && "endless"],
         state === "running" && ["Now", steps[step] ?? step, step !== "end" && `generation ${before + finished + 1}`],
         ["Best model", shortHash(best)],
-        final && ["Final match against its starting model", percent(100 * final.score.value), record(final)],
+        hasGate && ["Gate score to pass", score(report.threshold), EVEN],
+        final && ["Final match against its starting model", score(final.scaled_score), `${record(final)} · ${EVEN}`],
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
         ...useFigures(report.use),
         Number.isFinite(report.dollars) && [
@@ -216,7 +225,7 @@ function loop(report) {
             hasGate && ["Against", (one) => h("code", shortHash(one.against)), "wide"],
             ["Verdict", outcome],
             ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
-            hasGate && ["Gate score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
+            hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
             hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],
             ["Self-play games", (one) => count(one.games), "number wide"],
           ],
