@@ -50,10 +50,10 @@ export function someOf(names, max = 3) {
   return names.slice(0, max).join(", ") + (names.length > max ? ` and ${count(names.length - max)} more` : "");
 }
 
-/** "connect4_2p" becomes "connect4", and "hex8_3p" becomes "hex8, 3 players". */
+/** "connect4_2p" becomes "connect4", and "hex8_3p" becomes "hex8, 3 players". A named board keeps its players. */
 export const gameName = (config) =>
   config
-    .replace(/_2p(?=$|:)/, "")
+    .replace(/^([^.:]*)_2p(?=$|:)/, "$1")
     .replace(/_(\d)p(?=$|:)/, ", $1 players")
     .replace(":", ": ");
 

@@ -144,7 +144,7 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
     [
       [isCheck(id) ? `Against ${nameOf(candidate)}` : "Opponent", (one) => nameOf(one.opponent)],
       ["Decision", (one) => decisionBadge(id, one.decision)],
-      ["LLR", (one) => hundredths(one.llr), "number"],
+      ["LLR", (one) => hundredths(one.llr), "number wide"],
       ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide"],
       ["Elo", elo, "number"],
       ["W / D / L", results, "number wide"],

@@ -31,16 +31,16 @@ export const variantOf = (config) => config.split(":")[0];
 
 /** @param {{ items: Run[], others: string[] }} runs */
 export function allRunsCard({ items, others }) {
-  /** @type {[string, (run: Run) => unknown, string?][]} */
+  /** @type {[unknown, (run: Run) => unknown, string?][]} */
   const columns = [
     ["Run", (run) => nameCell(run, items)],
     ["Loop", loopCell, "wide"],
     ["Generations", (run) => count(run.generations), "number wide"],
     ["Stronger?", (run) => verdictBadge(run.verdict)],
     ["Elo", eloCell, "number"],
-    ["Share", shareCell, "number"],
+    ["Share", shareCell, "number wide"],
     ["Item time", (run) => duration(3600 * run.item_hours), "number wide"],
-    ["Cost", costCell, "number"],
+    [["Cost", h("small.narrow", "Share")], (run) => [costCell(run), h("small.narrow", shareText(run))], "number"],
   ];
   const note = "Each variant has its own Elo scale. The share is of the items that are running now.";
   return card(
@@ -85,11 +85,16 @@ function eloCell({ elo, error, is_provisional: isProvisional }) {
 }
 
 /** @param {Run} run */
-function shareCell({ share, running_items: running }) {
-  if (share === null) return muted(NONE);
-  const text = percent(100 * share);
-  const title = plural(running, "running item");
-  return [h("span.wide", { title }, meter(100 * share, "blue", text)), h("small.narrow", text)];
+const shareText = ({ share }) => (share === null ? NONE : percent(100 * share));
+
+/** @param {Run} run */
+function shareCell(run) {
+  if (run.share === null) return muted(NONE);
+  return h(
+    "span",
+    { title: plural(run.running_items, "running item") },
+    meter(100 * run.share, "blue", shareText(run)),
+  );
 }
 
 /** @param {Run} run */

@@ -12,11 +12,14 @@ import { badge, card, choices, empty, facts, notice } from "./widgets.js";
 /**
  * @typedef {{ board: string[], move?: string | null, value?: number | null }} Move
  * @typedef {{ players: string[], result: string, style?: import("./board.js").BoardStyle, moves: Move[] }} Game
+ * @typedef {{ label: string, fileName: string }} Candidate the model that a match tested, and its file of games
  * @typedef {{ sha256: string, games: Game[], fault: string | null }} ViewerFile
  */
 
 /** How a match names the seat of the model that it tests. */
 const CANDIDATE = /^candidate\b/i;
+/** A match with {agents} is not told which seat that is. Its files are in a directory with the number of the game. */
+const NUMBERED_GAME = /(?:^|\/)game-(\d+)\//;
 const PAGE_MOVES = 10;
 const STEPS = new Map(
   Object.entries({
@@ -54,7 +57,7 @@ export async function loadViewerFile(sha256) {
 /**
  * @param {ViewerFile} file
  * @param {Record<string, string>} params `game` chooses one of the file's games, from 1
- * @param {{ picker?: unknown, candidate?: string }} [options] a control that chooses the file, and who its candidate is
+ * @param {{ picker?: unknown, candidate?: Candidate }} [options] a control that chooses the file, and who its candidate is
  */
 export function viewerCard({ sha256, games, fault }, params, { picker, candidate } = {}) {
   const chosen = games[Number(params.game) - 1] ?? games[0];
@@ -70,8 +73,19 @@ export function viewerCard({ sha256, games, fault }, params, { picker, candidate
   );
 }
 
+/**
+ * Returns the candidate's seat, or -1 if it is unknown.
+ * @param {Candidate} candidate
+ * @param {string[]} players
+ */
+function findSeat({ fileName }, players) {
+  const named = players.findIndex((player) => CANDIDATE.test(player));
+  const numbered = NUMBERED_GAME.exec(fileName);
+  return named < 0 && numbered ? Number(numbered[1]) % players.length : named;
+}
+
 class GameViewer extends HTMLElement {
-  /** @type {Game & { candidate?: string }} */
+  /** @type {Game & { candidate?: Candidate }} */
   #game = { players: [], result: "", moves: [] };
   /** The move that is shown. A game opens at its end. */
   #at = Infinity;
@@ -133,7 +147,7 @@ class GameViewer extends HTMLElement {
       "div.beside.player",
       stoneColor && h("span.stone", { class: stoneColor }, seat + 1),
       players[seat],
-      candidate && CANDIDATE.test(players[seat]) && badge(candidate, "blue"),
+      candidate && seat === findSeat(candidate, players) && badge(candidate.label, "blue"),
     );
   }
 

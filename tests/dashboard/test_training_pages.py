@@ -70,7 +70,7 @@ async def test_a_dozen_runs_fit_on_the_first_screen(run, page, tmp_path):
         assert width < 760 or rows[-1]["bottom"] < 720
     runs = (await ok(run.api.get("/training/runs")))["items"]
     assert await page.column("#all-runs td:nth-child(4)") == [row["verdict"]["answer"] for row in runs]
-    assert set(await page.column("#all-runs tbody td:last-child")) == {"$4.00"}
+    assert {cell.split()[0] for cell in await page.column("#all-runs tbody td:last-child")} == {"$4.00"}
     await page.click("#all-runs a[href='#/training/hex5_2p']")
     await page.shows("#side-by-side", "wide-network-9")
 
@@ -78,17 +78,17 @@ async def test_a_dozen_runs_fit_on_the_first_screen(run, page, tmp_path):
 async def test_a_hex_board_has_four_colours_and_marks_the_seat_of_the_generation(run, page, tmp_path):
     await finish(run.api, {"work_type": "training", "config": HEX}, result={"model": A})
     rows = ["  1 . .", " . 2 . .", ". . 3 4 .", " . . . .", "  . . ."]
-    players = ["opponent", "opponent", "candidate", "opponent"]
+    players_by_file = {"games": ["opponent", "opponent", "candidate", "opponent"], "game-5/games": list("abcd")}
     moves = [{"board": [row.replace("3", ".") for row in rows]}, {"board": rows}]
-    for number in range(2):
-        game = {"players": players, "result": f"file {number}", "style": "hex", "moves": moves}
+    for name, players in players_by_file.items():
+        game = {"players": players, "result": "1-0", "style": "hex", "moves": moves}
         size = (tmp_path / "games").write_text(8 * (json.dumps(game) + "\n"))
         stored = await run.api.node.files.keep(tmp_path / "games")
         await finish(
             run.api,
             {"work_type": "evaluation", "config": HEX | {"candidate": A, "opponent": "random", "num_games": 1}},
             result={"wins": 1, "draws": 0, "losses": 0},
-            artifacts=[{"name": "games.viewer.jsonl", "sha256": stored.sha256, "bytes": size}],
+            artifacts=[{"name": f"{name}.viewer.jsonl", "sha256": stored.sha256, "bytes": size}],
         )
     await page.go("#/generation/hex5_2p/1")
     await page.shows(".player:nth-child(3) .badge", "Generation 1")
@@ -103,7 +103,7 @@ async def test_a_hex_board_has_four_colours_and_marks_the_seat_of_the_generation
         assert cells[-1]["bottom"] < 640, "the whole board is on a small phone's first screen"
     choose = "(node => { node.selectedIndex = 1; node.dispatchEvent(new Event('change')) })"
     await page.evaluate(f"{choose}(document.querySelector('#viewer select'))")
-    await page.shows("#viewer", "file 1")
+    await page.shows(".player:nth-child(2) .badge", "Generation 1")
 
 
 async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, toy, page, tmp_path):

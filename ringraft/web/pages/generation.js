@@ -100,7 +100,8 @@ export function view(loaded, { path: [, config, given], params }) {
   const previous = neighbours.find((row) => row.generation < generation);
   const next = neighbours.find((row) => row.generation > generation);
   const badges = [details?.is_best && badge("Best", "green"), details?.is_abandoned && badge("Abandoned", "amber")];
-  const candidate = chosen?.stage === "match" ? `Generation ${generation}` : undefined;
+  const candidate =
+    chosen?.stage === "match" ? { label: `Generation ${generation}`, fileName: chosen.name } : undefined;
   return [
     h(
       "div",

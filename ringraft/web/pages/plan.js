@@ -167,7 +167,7 @@ function gauntlet(report) {
       { aside: muted("It stops when the log-likelihood ratio (LLR) crosses a bound") },
       testChart(report, nameOf) ?? empty("No games yet", "The test starts with the first result."),
     ),
-    card("Opponents", { flush: true }, opponentsTable(report, nameOf)),
+    card(isCheck(report.id) ? "Checked models" : "Opponents", { flush: true }, opponentsTable(report, nameOf)),
   ];
 }
 
