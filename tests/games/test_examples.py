@@ -39,7 +39,7 @@ def results(name, num_games, **params):
     return {step.name: step.result for step in report.steps}
 
 
-@pytest.mark.parametrize("name", ["alphazero", "katago", "uci"])
+@pytest.mark.parametrize("name", ["alphazero", "discs", "katago", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
@@ -111,6 +111,53 @@ def test_the_connect_four_games_for_the_viewer_agree_with_the_results(tmp_path):
     assert int(output_of("alphazero", "-c", code)) == 2
     winners = {game["players"][game["result"] == "0-1"] for game in shown()}
     assert winners == {"candidate (Black)", "candidate (White)"}
+
+
+DISCS_MOVES = """
+import json, sys, numpy, board, viewer
+shape, rows = json.loads(sys.argv[1])
+rules = board.Board(shape, len(rows), 4)
+position = numpy.array([[".1234".index(cell) - 1 for row in rows for cell in row.replace(" ", "")]], numpy.int8)
+print(json.dumps([viewer.draw(rules, after) for after in rules.moves(position, 0).after]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("shape", "before", "after", "legal_moves"),
+    [
+        ("square", [".234", "33..", "4.2.", "1..."], ["1234", "13..", "1.2.", "1..."], 8),
+        (
+            "hex",
+            ["  . . .", " . . . .", ". 2 3 1 4", " 4 . . .", "  1 . ."],
+            ["  . . .", " . . . .", "1 1 1 1 4", " 1 . . .", "  1 . ."],
+            9,
+        ),
+    ],
+)
+def test_a_disc_turns_only_the_lines_that_it_closes(shape, before, after, legal_moves):
+    need_module("numpy")
+    positions = json.loads(output_of("discs", "-c", DISCS_MOVES, json.dumps([shape, before])))
+    assert after in positions and len(positions) == legal_moves
+
+
+def test_discs_learns_and_its_matches_are_even_between_equals(tmp_path):
+    def run(script, *arguments):
+        return json.loads(output_of("discs", script, "--players", "4", *arguments).splitlines()[-1])
+
+    def score(result):
+        return (result["wins"] + sum(count / int(size) for size, count in result["shared"].items())) / 120
+
+    need_module("numpy")
+    model = tmp_path / "model.npz"
+    run("selfplay.py", "--games", "480", "--out", tmp_path)
+    run("train.py", "--out", model, tmp_path / "games.npz")
+    assert score(run("match.py", model, "random")) > 0.5
+    assert score(run("match.py", model, model)) == pytest.approx(1 / 4)
+    result = run("match.py", model, "greedy", "--games", "1", "--first-game", "6", "--out", tmp_path)
+    [game] = viewer.parse((tmp_path / "games.viewer.jsonl").read_bytes())["games"]
+    discs = ["".join(game["moves"][-1]["board"]).count(stone) for stone in "1234"]
+    assert (game["style"], game["players"].index("candidate"), sum(discs)) == ("hex", 2, 36)
+    assert result["losses"] == (discs[2] < max(discs))
 
 
 FAKE_PYTHON = """#!/bin/sh
