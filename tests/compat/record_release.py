@@ -84,7 +84,7 @@ READS = (
     "/games/nim/versions", "/models/nim_2p:folded/generations", "/datasets/nim_2p:folded",
     "/datasets/nim_2p:folded/items?excluded=true", "/datasets/nim_2p:folded/states", "/datasets/nim_2p:fork",
     "/models/nim_2p:fork/generations", "/elo/history?config=nim_2p", "/elo/history?config=square8_2p",
-    "/datasets/hex8_2p:sealed",
+    "/datasets/hex8_2p:sealed", "/models/nim_2p:endless/details", "/models/nim_2p:endless/records?first=1&last=1",
 )  # fmt: skip
 OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics", "/datasets/hex8_2p:sealed/items?end=3")
 """Reads of ``output.db`` and of a volume, which backups leave out."""
@@ -115,7 +115,7 @@ class Recording:
         self.post("/nodes/register", {**body, "capabilities": capabilities})
 
     def start(self, work_type, node_id="x1", **fields):
-        (item,) = self.cluster.claim(work_type, node_id, lease_s=3600, **fields)
+        (item,) = eventually(lambda: self.cluster.claim(work_type, node_id, lease_s=3600, **fields))
         lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
         self.post("/work/start", lease)
         return lease
@@ -186,7 +186,7 @@ class Recording:
             self.register(node_id, ["evaluation"])
             names = [f"g.test.o0.{next(first_games)}" for _ in scores]
             for name in names:
-                self.add(name, "evaluation", config=config, target_node=node_id)
+                self.add(name, "evaluation", config=config, target_node=node_id, group="matches")
             for lease, wins in zip([self.start("evaluation", node_id) for _ in names], scores, strict=True):
                 self.post("/work/complete", {**lease, "result": {"wins": wins, "draws": 0, "losses": 20 - wins}})
         eventually(lambda: "worker_outlier" in json.dumps(self.get("/problems?subject=x7")))
@@ -196,6 +196,8 @@ class Recording:
         """Leave an experiment with games, a trainer's state and a paused loop."""
         settings = {name: value for name, value in LOOP.items() if name not in ("generations", "final_games")}
         loop = self.post("/loop/start", {**settings, "name": "endless", "endless": True})["id"]
+        eventually(lambda: self.get(f"/loop/status?id={loop}")["generation"] >= 1)
+        self.post("/loop/set", {"id": loop, "budget": 1000, "on_plateau": "pause"})
         eventually(lambda: self.get(f"/loop/status?id={loop}")["generation"] >= 2)
         self.post("/loop/pause", {"id": loop})
         eventually(lambda: self.get(f"/loop/status?id={loop}")["items"].keys() <= {"PENDING", "BLOCKED"})
@@ -230,6 +232,23 @@ class Recording:
         self.post("/work/fail", {**self.start("broken", "x4"), "error": "no engine"})
         self.add("metered", "selfplay", config={"board_type": "hex5"}, priority=100)
         self.start("selfplay", "x4")
+
+    def copies_and_lengths(self):
+        """Leave two campaigns whose items differ in length, and a loop's item that runs on two workers."""
+        labelled = {"labels": {"by": "hand"}}
+        for name, took_s in (("short", 0.1), ("long", 1)):
+            self.register(name, ["selfplay"], labels={"by": name})
+            campaign = {"campaign_id": name, "work_type": "selfplay", "config": {"board_type": "hex6"}, "target": 1000}
+            self.post("/campaigns", {**campaign, "requirements": {"labels": {"by": name}}})
+            lease = self.start("selfplay", name, capabilities={"labels": {"by": name}})
+            time.sleep(took_s)
+            self.post("/work/complete", {**lease, "result": {"games": 10}})
+        eventually(lambda: '"set_lengths"' in json.dumps(self.get("/raft/log")))
+        loop = {"board_type": "hex7", "generations": 1, "num_games": 1, "requirements": labelled}
+        self.post("/loop/start", loop)
+        for name in ("holder", "copier"):
+            self.register(name, ["selfplay"], **labelled)
+            self.start("selfplay", name, capabilities=labelled)
 
     def items(self):
         self.add("failed", config=HEX, max_attempts=1)
@@ -371,6 +390,7 @@ def record(scratch, provider):
         joined = at.joined_worker(scratch)
         at.pools_and_notices()
         at.worker_records()
+        at.copies_and_lengths()
         at.short_lived_records()
         backup = cluster.get("n1", "/admin/backup", headers={"X-Ringraft-Command-Version": str(COMMAND_VERSION)})
         (scratch / "queue.backup").write_bytes(backup.raw)
@@ -381,6 +401,7 @@ def record(scratch, provider):
             path: at.get(path)
             for path in ("/pools/cheap", "/pools/spent", "/notify/list", f"/loop/status?id={loops['endless loop']}")
         }
+        answers["audit"] = at.get("/admin/audit")["items"]
         metrics = {
             f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in ("n1", "w1")
         }
@@ -394,7 +415,8 @@ def record(scratch, provider):
     stopped = StoppedNode(scratch / "n1")
     stopped.close()
     backed_up = StateMachine.restore(state_chunks(scratch / "queue.backup"))
-    assert kinds_in(backed_up) == sorted(KINDS), set(KINDS) - set(kinds_in(backed_up))
+    missing = set(KINDS) - set(kinds_in(backed_up))
+    assert missing == {"store_folder"}, f"only the cluster with a bucket should have further kinds: {missing}"
     expected = {
         "secret": SECRET, "token": token, "program": PROGRAM, "kinds": sorted(KINDS),
         "directory_digest": stopped.machine.digest(), "backup_digest": backed_up.digest(), **loops, **joined,
