@@ -65,7 +65,7 @@ ELECTION_STATUS = commands.read(
     "status", Raft.elections, "Show the leader, the voters and recent elections.",
     fields_and(Rows("voters", {"VOTER": "node_id", "PRIORITY#": "priority", "UP TO DATE": "up_to_date",
                                "SEEN#": lambda row: format_duration(row["last_contact_s"])}),
-               Rows("last_elections", {"WHEN": lambda row: ago(row["at"]), "!WINNER": "winner", "REASON~": "reason",
+               Rows("last_elections", {"^WHEN": lambda row: ago(row["at"]), "!WINNER": "winner", "REASON~": "reason",
                                        "TOOK#": lambda row: format_duration(row["duration_s"])})),
     example="election status",
 )  # fmt: skip

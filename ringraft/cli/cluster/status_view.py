@@ -95,13 +95,13 @@ def view(seen: Answer) -> RenderableType:
         Table(("VOTER", "!ROLE", "?TERM#", "APPLIED#", "BEHIND#", "FSYNC P99#", "SEEN#", "?VERSION"), voters(seen)),
     ]
     if workers := list(workers_by_state(seen)):
-        parts += ["", Table(("WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
+        parts += ["", Table(("^WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
     if seen["pools"]:
         parts += ["", Table(("POOL", "!STATE", "MACHINES#", "PER HOUR#", "SPEND#", "BUDGET#"), pools(seen["pools"]))]
-    parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
+    parts += ["", Table(("^QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
-        parts += ["", Table(("WHEN#", "!EVENT", "DETAIL~"), map(_event, newest))]
+        parts += ["", Table(("^WHEN#", "!EVENT", "DETAIL~"), map(_event, newest))]
     return Group(*parts)
 
 

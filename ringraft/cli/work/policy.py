@@ -6,7 +6,7 @@ import click
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import ago, render
+from ringraft.cli.support.output import ago, render, wants_ids
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows
 from ringraft.cli.support.tables import print_table
@@ -125,7 +125,7 @@ def _print_shares(found: Answer) -> None:
     rows = [
         (one["submitter"], one["weight"], one["items"], _limit_text(one["items_max"]), one["leases"],
          _limit_text(one["leases_max"]))
-        for one in (*found["items"], usual)
+        for one in (*found["items"], *(() if wants_ids() else (usual,)))
     ]  # fmt: skip
     print_table(("SUBMITTER", "WEIGHT#", "ITEMS#", "MAX ITEMS#", "LEASES#", "MAX LEASES#"), rows)
 

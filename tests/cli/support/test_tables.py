@@ -103,6 +103,7 @@ stdout_console().print(screen.cluster_table({"voters": [voter], "leader_id": nam
 """
 LONG = "sweep-learning-rate-0.0003-seed-17"
 ERROR = "RuntimeError: CUDA out of memory. Tried to allocate 20.00 GiB on GPU 0 with 79.15 GiB of capacity. " * 3
+ID = re.compile(r"\w[\w.:@/-]*|/\S+")
 MODEL = hashlib.sha256(b"weights").hexdigest()
 TOKEN = {
     "token_id": "5d1c0a9e3b7f", "role": "worker", "node_id": "lambda-gh200-node-12", "name": LONG, "by": "admin",
@@ -148,14 +149,29 @@ def fill(live, tmp_path):
     ]  # fmt: skip
 
 
-def test_every_table_at_80_columns_on_a_terminal(live_cluster, live, tmp_path):
-    """Commands that have ``--watch`` and need no argument are found automatically."""
-    commands = fill(live, tmp_path) + [
+def without_arguments():
+    """The commands that have ``--watch`` and need no argument."""
+    return [
         list(words)
         for words, command in all_commands(ringraft)
         if any("--watch" in one.opts for one in command.params)
         and not any(isinstance(one, click.Argument) for one in command.params)
     ]
+
+
+def assert_only_ids(live, commands):
+    prose = [["model", "show", "hex8_2p"], ["dataset", "show", "hex8_2p"], ["work", "why", LONG], ["doctor"]]
+    printed = {" ".join(words): live(*words, "-o", "id")[1].splitlines() for words in (*commands, *prose)}
+    assert {name: lines for name, lines in printed.items() if not all(map(ID.fullmatch, lines))} == {}
+    assert printed["model show hex8_2p"] == [MODEL]
+    assert printed["dataset show hex8_2p"] == ["hex8_2p"]
+    assert printed[f"work show {LONG}"] == printed[f"campaign show {LONG}"] == [LONG]
+    assert LONG in printed["work list"] and printed["audit list"] == []
+
+
+def test_every_table_fits_80_columns_on_a_terminal_and_gives_only_ids_for_o_id(live_cluster, live, tmp_path):
+    commands = fill(live, tmp_path) + without_arguments()
+    assert_only_ids(live, commands)
     variables = {"RINGRAFT_ADDR": live_cluster.nodes["n1"].url, "XDG_CONFIG_HOME": str(tmp_path / "home")}
     with FakeNode() as secured:  # The shared cluster has no secret, and therefore no tokens.
         secured.answers["GET", "/admin/tokens"] = (200, {"items": [TOKEN], "next_cursor": None})
