@@ -12,6 +12,7 @@ KINDS = {
         "workers_down": "Workers are down, and others take their items.",
         "voter_unhealthy": "A voter [fails a health check](../failures.md#a-node-is-degraded).",
         "worker_unhealthy": "A worker's machine fails a health check.",
+        "upload_stuck": "A worker cannot upload results, as through a [proxy](../../operations/proxy.md).",
         "overloaded": "A voter gets [more requests than it can serve](../failures.md#a-voter-is-overloaded).",
         "limit_reached": "A voter has reached a limit that you can raise, such as `http.connections_max`.",
         "states_differ": "[The voters' states differ](../failures.md#the-voters-states-differ).",

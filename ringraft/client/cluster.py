@@ -25,6 +25,7 @@ from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
 from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
+from ringraft.reach.proxies import BODY_LIMIT_CAUSE, NoNodeBehindProxy, is_body_limit, require_node
 from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.tls.channel import trusting
 
@@ -122,6 +123,7 @@ class Client:
         self._token = token if callable(token) else _credential(token)
         self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
+        self._has_answer = False
         self._try_s = TRY_S
         self._patience_s = 0.0
         self._timed_out: set[str] = set()
@@ -242,6 +244,8 @@ class Client:
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + (self.timeout_s + wait_s if deadline_s is None else deadline_s)
         alone = address is not None or len(self.addresses) == 1
+        if not (repeatable or alone or self._has_answer):
+            await self._find_node(end_s - now_s())
         hint: str | None = None
         tries = 0
         unknown = False
@@ -283,6 +287,18 @@ class Client:
                 raise failure
             await asyncio.sleep(pause_s)
 
+    async def _find_node(self, deadline_s: float) -> None:
+        """Switch to an address whose node answers, before a write that can be tried only once. Raises Unreachable.
+
+        A proxy accepts the connection even if its node is down, so the outcome of the write there would be unknown.
+        """
+        try:
+            await self.request("GET", "/livez", deadline_s=deadline_s)
+        except ApiError:
+            return
+        except Unreachable as error:
+            raise Unreachable(str(error), "not_applied") from error
+
     async def send(
         self, method: str, address: str, target: str, data: bytes | None, headers: Mapping[str, str], timeout_s: float
     ) -> Answer:
@@ -321,15 +337,15 @@ class Client:
                     ssl=self._ssl(),
                 ) as response:
                     if response.status != 200:
-                        raw = await response.read()
-                        raise ApiError(response.status, _parse(raw, response.content_type), response.headers)
+                        require_node(response.status, response.headers)
+                        raise _error_of(response, await response.read())
                     async for piece in response.content.iter_any():
                         has_begun = True
                         take(piece)
                     return
             except aiohttp.ClientConnectorError as error:
                 failure = Unreachable(f"cannot connect to {url.authority}: {why_not(error)}", "not_applied")
-            except (aiohttp.ClientError, TimeoutError) as error:
+            except (aiohttp.ClientError, TimeoutError, NoNodeBehindProxy) as error:
                 failure = Unreachable(f"{url.authority}: {error or type(error).__name__}", "not_applied")
                 if has_begun:
                     break
@@ -390,14 +406,18 @@ class Client:
                 ) as response,
             ):
                 raw = await timeout.read(response)
+                require_node(response.status, response.headers)
                 took_s = time.monotonic() - begun_s
+                self._has_answer = True
                 self._address_health.succeeded(address, took_s)
                 self._timed_out.clear()
                 self._try_s = min(self._try_s, max(TRY_S, 3 * took_s))
-                body = _parse(raw, response.content_type)
                 if response.status >= 400:
-                    raise ApiError(response.status, body, response.headers)
-                return Answer(response.status, response.headers, body, raw)
+                    raise _error_of(response, raw)
+                return Answer(response.status, response.headers, _parse(raw, response.content_type), raw)
+        except NoNodeBehindProxy as error:
+            self._address_health.failed(address)
+            raise Unreachable(f"{address}: {error}", "not_applied" if method in READS else "unknown") from error
         except aiohttp.ClientConnectorError as error:
             self._address_health.failed(address)
             raise Unreachable(f"cannot connect to {address}: {why_not(error)}", "not_applied") from error
@@ -471,6 +491,12 @@ def why_not(error: aiohttp.ClientConnectorError) -> str:
     if isinstance(error, aiohttp.ClientConnectorSSLError):
         return f"the TLS handshake failed ({error.os_error}); a node without certificates needs http://"
     return str(error.os_error)
+
+
+def _error_of(response: aiohttp.ClientResponse, raw: bytes) -> ApiError:
+    if is_body_limit(response.status, response.headers):
+        return ApiError(response.status, {"detail": BODY_LIMIT_CAUSE, "outcome": "not_applied"}, response.headers)
+    return ApiError(response.status, _parse(raw, response.content_type), response.headers)
 
 
 def _parse(raw: bytes, content_type: str) -> Any:

@@ -143,6 +143,7 @@ class Pace:
 
     def __init__(self) -> None:
         self.piece_bytes = PIECE_BYTES_FIRST
+        self._bytes_max = PIECE_BYTES_MAX
         self._turns = asyncio.Semaphore(PIECES_AT_ONCE)
         self._silences = 0
         self._is_silent = False
@@ -151,9 +152,15 @@ class Pace:
         """Adapt to a piece that has arrived."""
         fitting = min(4 * size_bytes, int(size_bytes * PIECE_S / max(seconds, 1e-3)))
         if seconds < PIECE_S:
-            self.piece_bytes = min(PIECE_BYTES_MAX, max(self.piece_bytes, fitting))
+            self.piece_bytes = min(self._bytes_max, max(self.piece_bytes, fitting))
         elif size_bytes >= PIECE_BYTES_MIN:
             self.piece_bytes = max(PIECE_BYTES_MIN, min(self.piece_bytes, fitting))
+
+    def stay_below(self, size_bytes: int) -> bool:
+        """Adapt to a proxy that refuses pieces of this size. Return False if they cannot be smaller."""
+        self._bytes_max = max(PIECE_BYTES_MIN, min(self._bytes_max, size_bytes // 2))
+        self.piece_bytes = min(self.piece_bytes, self._bytes_max)
+        return self._bytes_max < size_bytes
 
     def failed(self) -> None:
         self.piece_bytes = max(PIECE_BYTES_MIN, self.piece_bytes // 4)

@@ -21,6 +21,7 @@ from ringraft.client import presigned
 from ringraft.client.cluster import Answer, Client
 from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
 from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment, Pace
+from ringraft.reach.proxies import is_body_limit
 
 Progress = Callable[[int, int], None]
 """Called with the bytes done and the total."""
@@ -174,6 +175,10 @@ async def _upload(
         try:
             taken = (await transfer.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
         except ApiError as error:
+            if is_body_limit(error.status, error.headers):
+                if transfer.pace.stay_below(len(piece)):
+                    continue
+                raise TransferError(error.detail) from None
             taken = error.problem
             if not isinstance(taken.get("offset"), int):
                 raise

@@ -17,6 +17,7 @@ import aiohttp
 from ringraft.base.filenames import FileName
 from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment
 from ringraft.data.files import Files
+from ringraft.reach.proxies import NoNodeBehindProxy
 
 PIECE_BYTES: Final = PIECE_BYTES_MAX
 """The largest piece of one request."""
@@ -51,7 +52,7 @@ class Refused(Exception):
     """A peer answered with an error or with unexpected data."""
 
 
-FAULTS: Final = (aiohttp.ClientError, TimeoutError, UnicodeError, Refused)
+FAULTS: Final = (aiohttp.ClientError, TimeoutError, UnicodeError, NoNodeBehindProxy, Refused)
 """Errors after which the next peer is tried. UnicodeError is raised for an invalid host name."""
 
 

@@ -29,6 +29,7 @@ from ringraft.data.download import FAULTS, RETRY_S, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, StoreError
 from ringraft.data.traffic import Traffic
+from ringraft.reach.proxies import BODY_LIMIT_CAUSE, is_body_limit, require_node
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -79,6 +80,10 @@ RESULT: Final = "result"
 
 class TransferFailed(Exception):
     """No peer could send or accept the file. The message lists each peer's error."""
+
+
+class _TooLarge(Exception):
+    """A proxy has refused a piece for its size, and the next ones are smaller."""
 
 
 class StoreUnavailable(TransferFailed):
@@ -405,6 +410,8 @@ class Transfers:
         while True:
             try:
                 await self._upload_pieces(peer, sha256, wishes, investment)
+            except _TooLarge:
+                continue
             except Refused as fault:
                 errors[peer.url] = str(fault)
                 return False
@@ -429,6 +436,7 @@ class Transfers:
                 peer.url + path, headers=headers, allow_redirects=False, **self._channel.towards(peer.node_id)
             ) as answer,
         ):
+            require_node(answer.status, answer.headers)
             content_range = answer.headers.get("Content-Range", "")
             name = FileName.parse(answer.headers.get(HEADER))
             is_from_store = answer.headers.get("X-Ringraft-Served-By") == STORE_LABEL
@@ -494,6 +502,11 @@ class Transfers:
                 **self._channel.towards(peer.node_id),
             ) as answer,
         ):
+            require_node(answer.status, answer.headers)
+            if is_body_limit(answer.status, answer.headers):
+                if self._pace("PUT", peer).stay_below(len(piece)):
+                    raise _TooLarge
+                raise Refused(BODY_LIMIT_CAUSE)
             try:
                 body = json.loads(await answer.content.read(ANSWER_BYTES_MAX))
                 following = size if body.get("is_whole") is True else body.get("offset")

@@ -11,6 +11,7 @@ import aiohttp
 
 from ringraft.membership.heartbeat import Overloaded, Unauthenticated, Unreachable
 from ringraft.reach.address_book import AddressBook
+from ringraft.reach.proxies import require_node
 from ringraft.tls.channel import CLEAR, Channel
 
 PATH = "/nodes/heartbeat"
@@ -50,6 +51,7 @@ class HttpTransport:
                 allow_redirects=False,
                 **self._channel.towards(),
             ) as answer:
+                require_node(answer.status, answer.headers)
                 self._book.succeeded(address, time.monotonic() - begun_s)
                 if answer.status != 200:
                     kind = {401: Unauthenticated, 429: Overloaded}.get(answer.status, Unreachable)

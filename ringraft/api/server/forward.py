@@ -21,6 +21,7 @@ from ringraft.api.server.route import JSON_TYPE, Call, Reply
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
 from ringraft.reach.address_book import strip_scheme
+from ringraft.reach.proxies import require_node
 from ringraft.telemetry.trace import trace_headers
 
 log = logging.getLogger(__name__)
@@ -136,6 +137,7 @@ async def _send(
             **call.node.channel.towards(node_id),
         ) as answer:
             body = await answer.read()
+            require_node(answer.status, answer.headers)
             if not forwarded.wait_s:
                 book.succeeded(address, time.monotonic() - begun_s)
             return _reply(answer, body)

@@ -18,6 +18,7 @@ from ringraft.api.server.route import Call
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import Problem
 from ringraft.reach.address_book import strip_scheme
+from ringraft.reach.proxies import require_node
 from ringraft.relay.headers import ANSWER_HEADERS, REQUEST_HEADERS, only
 from ringraft.relay.link import Link, StreamTimeout
 from ringraft.relay.mux import Full, Reset
@@ -167,6 +168,7 @@ async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
                         answer = await stack.enter_async_context(
                             client.get(url, **options, **call.node.channel.towards())
                         )
+                    require_node(answer.status, answer.headers)
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:
                     log.info("no response to a streaming request action=stream_no_answer url=%s error=%r", url, error)
                     continue
