@@ -71,7 +71,7 @@ async def add(call: Call) -> GameAdded:
     await at_leader(call)
     game = await _manifest(call, sha256)
     is_new = game.name not in call.node.replica.machine.tables.games
-    op = _registration(game, sha256, call.principal)
+    op = registration(game, sha256, call.principal)
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
@@ -106,7 +106,7 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
     return game
 
 
-def _registration(game: manifest.Manifest, sha256: str, principal: Principal) -> AddGame:
+def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> AddGame:
     stages = tuple(
         (
             work_type,

@@ -31,7 +31,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     config = unpacked_map(new.config)
     workers = workers_view(tables, new.class_key)
     facts = {
-        **_read_models(tables, key),
+        **read_models(tables, key),
         "gate": _has_gate(tables, config, new.class_key),
         "match_program": _read_match_program(tables, config, new.class_key),
         "has_dataset": key in tables.datasets and why_no_windows(tables) is None,
@@ -41,7 +41,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     loop = loops.loop_of(tables, step)
     if loop is not None:
         facts["changes"] = unpacked_map(loop.changes)
-        facts["strength"] = _read_strength(tables, loop)
+        facts["strength"] = read_strength(tables, loop)
     return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
 
 
@@ -59,7 +59,7 @@ def why_no_windows(tables: Tables) -> str | None:
     return f"upgrade the workers {', '.join(older[:WORKERS_SHOWN])} first" if older else None
 
 
-def _read_models(tables: Tables, key: str) -> dict[str, Any]:
+def read_models(tables: Tables, key: str) -> dict[str, Any]:
     best = tables.configs.get(key) or ConfigRecord(key)
     trained = tables.lineages[key].models if key in tables.lineages else ()
     numbers = tables.indexes.model_generations
@@ -75,7 +75,7 @@ def _read_models(tables: Tables, key: str) -> dict[str, Any]:
     }
 
 
-def _read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
+def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
     """An earlier loop's models do not count until this one is known to descend from them."""
     record = tables.strengths.get(loop.key)
     strongest = protection.strongest_of(tables, loop.key)
