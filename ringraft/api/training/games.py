@@ -169,14 +169,15 @@ def _taken_back(tables: Tables, op: AddGame) -> list[str]:
 def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
     """Warn if a version changes a board that has games or models, or gives boards to a game that has such."""
     current, warnings = tables.games.get(game.name), []
-    if current is None:
-        return []
-    if game.boards and not current.boards and game_catalog.has_runs_without_board(tables, game.name):
+    had_boards = current is not None and bool(current.boards)
+    if game.boards and not had_boards and game_catalog.has_runs_without_board(tables, game.name):
         first = game.on_board(next(iter(game.boards))).board_type
         warnings.append(
             f"{game.name} alone still stands for its earlier runs, which are of no board; "
             f"name a board, as in {first}, and take a model there with from={game.name}@N"
         )
+    if current is None:
+        return warnings
     used = {key.partition(SEPARATOR)[0] for key in (*tables.configs, *tables.lineages, *tables.datasets)}
     for board in (game.on_board(name) for name in game.boards if name in current.boards):
         before = game_catalog.registered(current, board.board_type)

@@ -24,6 +24,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import Anything, Checker, Fault, Field, Integer, Object
 from ringraft.games.arguments import GAMES_MAX
+from ringraft.games.description import Description
 from ringraft.games.loop_fields import WINDOWS, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
@@ -32,6 +33,7 @@ from ringraft.state.model import Origin, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
+from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
@@ -93,6 +95,7 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         body = variants.with_game(tables, dict(call.body), STAGES)
         game = game_catalog.of_config(tables, body)
+        _refuse_board_as_name(call.body, game)
         safeguards.admit(call)
         if body.pop(continuation.KEEP, False):
             key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
@@ -267,6 +270,15 @@ class Loops(plans.Plans):
         return next(
             (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
         )
+
+
+def _refuse_board_as_name(request: Body, game: Description) -> None:
+    """``discs:square8`` would be a run on the first board, whatever its name says. Raises Problem."""
+    own_name, _, board = game.name.partition(BOARD_SEPARATOR)
+    name = request.get("name")
+    if board and name in game.boards and BOARD_SEPARATOR not in request["board_type"]:
+        message = f"is {name}, which is a board; write {own_name}{BOARD_SEPARATOR}{name} to play on it"
+        raise problem_from_faults([Fault("/name", message)])
 
 
 def _key_of(config: Mapping[str, Any]) -> str:

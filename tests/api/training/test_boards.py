@@ -104,6 +104,12 @@ async def test_a_parameter_of_the_boards_cannot_be_set(api, add):
     assert "size is fixed" in await refusal(api.post("/loop/set", {"id": loop["id"], "params": {"size": 9}}))
 
 
+async def test_a_board_in_the_place_of_a_name_is_refused(api, add):
+    await add(BOTH)
+    assert "write discs.square8" in await refusal(api.post("/loop/start", {"board_type": "discs", "name": "square8"}))
+    assert (await start(api, "discs.hex7", name="square8"))["config"] == "discs.hex7_2p:square8"
+
+
 async def test_a_board_stays_while_a_loop_plays_on_it_and_a_change_of_it_is_announced(api, add):
     await add(HEX_ONLY)
     await add(BOTH)
