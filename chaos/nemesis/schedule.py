@@ -49,7 +49,10 @@ class ScheduledFault:
 
     def describe(self) -> str:
         """Format the fault as one readable line."""
-        words = [f"{key}={','.join(value) if isinstance(value, list) else value}" for key, value in self.given.items()]
+        words = [
+            f"{key}={','.join(map(str, value)) if isinstance(value, list) else value}"
+            for key, value in self.given.items()
+        ]
         return " ".join([self.name, *words])
 
 

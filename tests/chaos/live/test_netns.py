@@ -153,6 +153,7 @@ async def test_disk_faults_have_an_effect(tmp_path: Path) -> None:
 BAD_LINKS = (
     fault(0.0, 1.0, "bad_links", targets=[], delay_ms=20.0, jitter_ms=5.0, loss=0.1, duplicate=0.2, reorder=0.2),
     fault(0.5, 1.0, "isolate", targets=["leader"], way="both"),
+    fault(1.0, 1.0, "changing_delay", round_trips_ms=[20.0, 200.0], every_s=0.3),
 )
 
 

@@ -55,6 +55,18 @@ def test_a_huge_cluster_has_a_bounded_screen_with_untruncated_ids() -> None:
     assert any(line.startswith(f"{LONG}1 (paused)") for line in lines)
 
 
+def test_the_longest_election_timeout_is_shown_with_its_reason() -> None:
+    def own(min_ms: int, max_ms: int, reason: str) -> dict[str, Any]:
+        return {"election_timeout": {"min_ms": min_ms, "max_ms": max_ms, "reason": reason}}
+
+    calm, slow = own(300, 500, "calm"), own(900, 1500, "n3 stalled for 200 ms")
+    mixed = screen(status_data(voters={"n1": calm, "n2": {}, "n3": slow}), terminal=False)
+    assert "election timeout 900 to 1500 ms on n3: n3 stalled for 200 ms" in mixed
+    same = screen(status_data(voters={"n1": calm, "n2": calm}), terminal=False)
+    assert "election timeout 300 to 500 ms: calm" in same
+    assert "election timeout" not in screen(status_data(voters={"n1": {}}), terminal=False)
+
+
 def test_gpu_load_temperature_and_errors_are_shown() -> None:
     def peer(node_id: str, state: str = "alive", **gpu: Any) -> dict[str, Any]:
         return {"node_id": node_id, "roles": ["worker"], "state": state, "gpus": [{"name": "H100", **gpu}]}

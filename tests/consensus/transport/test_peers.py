@@ -127,6 +127,34 @@ async def test_two_peers_link_both_ways_and_messages_keep_their_order() -> None:
     await two.stop()
 
 
+async def test_a_link_reports_round_trips_and_answers_the_acceptors_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport, "PING_EVERY_S", 0.05)
+    ports = free_ports(2)
+    one, two = await links("n1", ports).start(), await links("n2", ports).start()
+    try:
+        await until(lambda: "n1" in two.links._incoming)
+        incoming = two.links._incoming["n1"]
+        await incoming.socket.ping()
+        await until(lambda: len(one.listener.round_trips_s) >= 3)
+        assert two.links._incoming["n1"] is incoming
+    finally:
+        await one.stop()
+        await two.stop()
+
+
+async def test_a_round_trip_includes_a_stall_that_broke_the_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport, "PONG_S", 0.2)
+    ports = free_ports(2)
+    one, two = await links("n1", ports).start(), await links("n2", ports).start()
+    try:
+        await until(lambda: one.listener.round_trips_s)
+        two.links._incoming["n1"].request.transport.pause_reading()
+        await until(lambda: max(one.listener.round_trips_s) >= 0.2)
+    finally:
+        await one.stop()
+        await two.stop()
+
+
 async def test_peers_negotiate_the_newest_common_version(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     ports = free_ports(3)
