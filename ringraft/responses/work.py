@@ -123,6 +123,8 @@ class WorkItem(TypedDict):
     game_dataset: NotRequired[ItemDataset]
     campaign: NotRequired[str]
     origin: NotRequired[ItemOrigin]
+    author: NotRequired[str]
+    """The token that has added it, or its parent, schedule or campaign. The cluster secret's own items have none."""
     added_by: NotRequired[str]
     runs_code: NotRequired[bool]
     waiting: NotRequired[str]

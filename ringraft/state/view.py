@@ -128,6 +128,8 @@ def item(one: Item, token: int | None = None) -> WorkItem:
     }
     if (origin := new.origin) is not None:
         shown["origin"] = _origin(origin)
+    if spec.submitter or spec.author:
+        shown["author"] = spec.submitter or spec.author
     if spec.added_by:
         shown["added_by"] = spec.added_by
     if new.work_type == RUN_TYPE and needs_code(new.requirements):

@@ -19,6 +19,7 @@ from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.trust import is_stranger
 from ringraft.api.server.verbs import Body, Verb
+from ringraft.auth import effects
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
@@ -263,8 +264,8 @@ def _pin(body: Body, principal: Principal) -> Op:
     return PinFile(bytes.fromhex(body["sha256"]), body.get("note") or "", principal.name)
 
 
-def _unpin(body: Body, _principal: Principal) -> Op:
-    return UnpinFile(bytes.fromhex(body["sha256"]))
+def _unpin(body: Body, principal: Principal) -> Op:
+    return UnpinFile(bytes.fromhex(body["sha256"]), is_pin_only=principal.role not in effects.DROP_KEPT.holders)
 
 
 VERBS = {

@@ -206,7 +206,7 @@ class Campaigns:
         )
         if rule is not None:
             order = self._with_training_rule(order, rule)
-        return CreateCampaign(order, find("campaign_id"))
+        return CreateCampaign(order, find("campaign_id"), principal.known_name)
 
     def _with_training_rule(self, order: CampaignOrder, rule: Body) -> CampaignOrder:
         limits, cooldown_s = self._submission.limits, rule.get("cooldown_s")

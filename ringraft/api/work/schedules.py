@@ -108,7 +108,7 @@ class Schedules:
             body.get("overlap") or "skip",
             round((body.get("catch_up_s") or 0) * 1000),
         )
-        op = CreateSchedule(order, _next(call, order), body.get("schedule_id"))
+        op = CreateSchedule(order, _next(call, order), body.get("schedule_id"), call.principal.known_name)
         created: ScheduleCreated = await commit(call, call.command(self._create, op), self._create)
         warnings = match_conditions.item_warnings(call.node.replica.machine.tables, item)
         return {**created, "warnings": warnings} if warnings else created

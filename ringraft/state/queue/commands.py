@@ -43,6 +43,7 @@ class Record(Op):
     """
 
     item: NewItem
+    by: Annotated[str, Since(10, is_hint=True)] = ""
 
 
 @command("claim", is_keyed=True)

@@ -185,6 +185,8 @@ class ItemSpec:
     retries: Annotated[Retries | None, Since(7)] = None
     added_by: Annotated[str, Since(8)] = ""
     """For a follow-up that a worker chose: its lower-case node id. Empty for the steps and gates of the cluster."""
+    author: Annotated[str, Since(10)] = ""
+    """Who has asked for an item that has no ``submitter``: the creator of its campaign or schedule, or its recorder."""
     id: str = field(init=False)
     shape: ShapeKey = field(init=False)
     dependencies: tuple[str, ...] = field(init=False)

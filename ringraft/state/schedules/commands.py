@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.state.model import Op, command
+from typing import Annotated
+
+from ringraft.state.model import Op, Since, command
 from ringraft.state.schedules.records import ScheduleOrder
 
 
@@ -13,6 +15,7 @@ class CreateSchedule(Op):
     order: ScheduleOrder
     due_wall_ms: int | None
     schedule_id: str | None = None
+    by: Annotated[str, Since(10, is_hint=True)] = ""
 
 
 @command("pause_schedule", is_keyed=True)

@@ -45,7 +45,7 @@ def create(tables: ScheduleTables, op: ops.CreateSchedule, at: EntryContext) -> 
     refused = planned.plan((op.order.item,), ("/item",))
     if refused is not None and refused.code != "queue_full":
         return refused
-    record = ScheduleRecord(schedule_id, born, op.order, op.due_wall_ms, at.wall_ms)
+    record = ScheduleRecord(schedule_id, born, op.order, op.due_wall_ms, at.wall_ms, by=op.by)
     return Decision(
         Done({"status": "created", "schedule_id": schedule_id}),
         events=[("SCHEDULE_CREATED", {"schedule_id": schedule_id})],
@@ -170,7 +170,7 @@ def _add(tables: ScheduleTables, record: ScheduleRecord, at: EntryContext) -> De
             # Stored text: "comes again" means that the schedule has fired again.
             items[before.spec.id], event = cancelled(before, at, tables.limits, f"{record.schedule_id} comes again")
             events.append(event)
-    planned = NewItems(tables, at, parent=None)
+    planned = NewItems(tables, at, parent=None, author=record.by)
     refused = planned.plan((new,), ("/item",))
     if refused is not None:
         message = refused.detail[:WHY_CHARS_MAX]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.state.model import NewItem, Stored, record, stored
+from typing import Annotated
+
+from ringraft.state.model import NewItem, Since, Stored, record, stored
 from ringraft.state.queue.tables import QueueTables
 
 
@@ -43,6 +45,7 @@ class ScheduleRecord(Stored):
     last_work_id: str | None = None
     why: str = ""
     """The reason for the last rejection."""
+    by: Annotated[str, Since(10)] = ""
 
 
 class ScheduleTables(QueueTables):

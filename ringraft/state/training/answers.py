@@ -63,7 +63,7 @@ class Answers(TrainingTables):
         return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:
-        return is_same_request(stored, asked if stored.origin is None else with_leader(self, asked))
+        return is_same_request(self, stored, asked if stored.origin is None else with_leader(self, asked))
 
     def may_outgrow(self, group: str, parent: str | None) -> bool:
         # A quick loop finishes more items than the limit within their retention.

@@ -483,7 +483,7 @@ class CampaignItemFactory:
         new = with_game(self._tables, new)
         seq = at.index * SEQS_PER_ENTRY + position
         work_id = self._name(campaign, tally.minted)
-        spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units))
+        spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units), author=campaign.by)
         self.items[spec.id] = Item(spec, WorkState.PENDING)
         self._new_shapes.add(spec.shape)
         self.tallies[name] = replace(

@@ -34,6 +34,8 @@ class UnpinFile(Op):
     """Let a file be collected once nothing else refers to it. Result: ``{status: unpinned, sha256}``."""
 
     sha256: bytes
+    is_pin_only: Annotated[bool, Since(10, is_hint=True)] = False
+    """Its sender may not drop a run's earlier model or state, even if the pin has gone meanwhile."""
 
 
 @command("mark_outlier", since=8)
@@ -51,6 +53,7 @@ class CreateCampaign(Op):
 
     order: CampaignOrder
     campaign_id: str | None = None
+    by: Annotated[str, Since(10, is_hint=True)] = ""
 
 
 @command("pause_campaign", is_keyed=True)

@@ -13,7 +13,7 @@ from functools import lru_cache
 
 import msgpack
 
-from ringraft.state.matching import unpack_map
+from ringraft.state.matching import requirements_fault, unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.queue.records import Item, NodeRecord, ShapeKey, StateKey, needs_code, overlap, state_needed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAMES_RELEASES, offer_of
@@ -39,6 +39,10 @@ FIRST_RELEASE_OFFER: bytes = msgpack.packb(
     {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
 )
 """The games assumed for a worker that lists none. It runs no bundles, and would fail the plans of any other game."""
+
+TRUSTED_LABEL = {"ringraft": "trusted"}
+"""It repeats ``base.item_fields``, because this package imports no other."""
+KEEPS_TRUST_SINCE = 10
 
 
 def registered_offer(tables: TrainingTables, node: NodeRecord) -> bytes:
@@ -188,7 +192,7 @@ def with_game(tables: TrainingTables, new: NewItem) -> NewItem:
         if work_type == new.work_type:
             return replace(
                 new,
-                requirements=merged(requirements, new.requirements),
+                requirements=_merged(tables, requirements, new.requirements),
                 timeout_ms=new.timeout_ms or timeout_ms,
                 grace_ms=dict(game.graces).get(work_type) if new.grace_ms is None else new.grace_ms,
                 max_attempts=new.max_attempts if new.max_attempts != ATTEMPTS_DEFAULT else max_attempts,
@@ -227,10 +231,10 @@ def requirements_of(tables: TrainingTables, shape: ShapeKey) -> bytes:
         return shape.requirements
     game = game_of(tables, shape.work_type, shape.variant)
     defaults = (stage[1] for stage in game.stages if stage[0] == shape.work_type) if game is not None else iter(())
-    return merged(next(defaults, b""), shape.requirements)
+    return _merged(tables, next(defaults, b""), shape.requirements)
 
 
-def is_same_request(stored: NewItem, asked: NewItem) -> bool:
+def is_same_request(tables: TrainingTables, stored: NewItem, asked: NewItem) -> bool:
     """Whether ``stored`` is the same request as ``asked``, apart from its fixed window and what its game added."""
     if stored.span is not None:
         stored = without_window(stored, asked)
@@ -240,11 +244,28 @@ def is_same_request(stored: NewItem, asked: NewItem) -> bool:
         asked,
         game=stored.game,
         has_state=stored.has_state,
-        requirements=merged(stored.requirements, asked.requirements),
+        requirements=_merged(tables, stored.requirements, asked.requirements),
         timeout_ms=asked.timeout_ms or stored.timeout_ms,
         grace_ms=stored.grace_ms if asked.grace_ms is None else asked.grace_ms,
         max_attempts=asked.max_attempts if asked.max_attempts != ATTEMPTS_DEFAULT else stored.max_attempts,
     )
+
+
+def _merged(tables: TrainingTables, defaults: bytes, own: bytes) -> bytes:
+    """An item's requirements over those of its game's stage."""
+    requirements = merged(defaults, own)
+    return _with_trust_of(defaults, requirements) if tables.version >= KEEPS_TRUST_SINCE else requirements
+
+
+@lru_cache(maxsize=1024)
+def _with_trust_of(defaults: bytes, requirements: bytes) -> bytes:
+    """Keep the trusted label of a game's stage, which an item's own labels would replace."""
+    if requirements_fault(defaults) or requirements_fault(requirements) or not defaults:
+        return requirements
+    if not TRUSTED_LABEL.items() <= (unpack_map(defaults).get("labels") or {}).items():
+        return requirements
+    labels = (unpack_map(requirements).get("labels") or {}) | TRUSTED_LABEL
+    return merged(requirements, msgpack.packb({"labels": dict(sorted(labels.items()))}))
 
 
 @lru_cache(maxsize=1024)

@@ -76,6 +76,7 @@ class CampaignRecord(Stored):
     """The reason why the campaign was paused or ended, for display."""
     created_wall_ms: int
     changed_wall_ms: int
+    by: Annotated[str, Since(10)] = ""
 
     @property
     def has_ended(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from ringraft.api.admin import archive_sync
+from ringraft.api.admin import archive_sync, audit_log
 from ringraft.api.admin.archive_sync import ArchiveSync
 from ringraft.api.admin.audit_log import AUDIT_LOG
 from ringraft.api.cluster import members
@@ -17,7 +17,10 @@ from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.client import Client
 from ringraft.rescue.live import Backups
-from ringraft.state.model import FINAL
+from ringraft.state.cluster.decide import audit
+from ringraft.state.commands import Audit
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import FINAL, Command
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
 from tests.waiting import HANG_S
 
@@ -45,6 +48,24 @@ def real_archive(node: FakeNode) -> Archive:
 
 async def sync(node: FakeNode) -> None:
     await ArchiveSync(node.service, node.app[ELO_SYNC], node.app[AUDIT_LOG]).run()
+
+
+async def test_a_voter_copies_the_audit_entries_that_a_snapshot_has_skipped(cluster, monkeypatch):
+    monkeypatch.setattr(audit, "AUDIT_MAX", 2)
+    monkeypatch.setattr(audit_log, "PAGE_ENTRIES", 2)
+    cluster.lagging.add("n3")
+    for number in range(5):
+        cluster.append(Command(Audit("admin", f"a{number}")))
+    late, machine = cluster.nodes["n3"], cluster.nodes["n1"].replica.machine
+    late.replica.replace_machine(StateMachine.restore(machine.snapshot()))
+    real_archive(late).skip_to(machine.index)
+    for node in cluster.nodes.values():
+        await real_archive(node).store([], [], machine.index)
+    await sync(late)
+    async with ApiClient(late) as api:
+        _, page, headers = await api.get("/admin/audit")
+    assert (headers["X-Ringraft-Node"], real_archive(late).is_lacking) == ("n3", False)
+    assert [row["action"] for row in page["items"]] == ["a4", "a3", "a2", "a1", "a0"]
 
 
 async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from ringraft import __version__
 from ringraft.api.admin.audit_log import AUDIT_LOG
 from ringraft.api.server.permissions.rows import ROWS
 from ringraft.api.server.trust import OPEN_TO_BANNED
@@ -15,11 +16,13 @@ from ringraft.state import invariants
 from ringraft.state.cluster.decide import audit
 from ringraft.state.encoding.codec import decode_command, encode_command
 from ringraft.state.encoding.versions import COMMANDS, fit_to_version
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import AuditNote, Command, Key
 from ringraft.state.queue.decide.lock import FLEET_LOCK
 from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.api.finishing import ok
 from tests.api.route_table import routes
+from tests.api.training.test_games import upload
 from tests.wording import Naming
 
 TOKENS = {
@@ -110,3 +113,87 @@ async def test_no_worker_keeps_an_admin_from_the_fleets_lock(api):
             f"/lease/{verb}", {"name": LOCK, "token": held["token"]}, **sent_by("worker")
         )
         assert status == 403 and problem["detail"] == Naming("admin", "another name")
+
+
+async def add_game(api, tmp_path):
+    train = "{command: [t, '{files}'], requirements: {labels: {ringraft: trusted, zone: us}}}"
+    game = f"name: mine\nselfplay: {{command: [p]}}\ntrain: {train}\nmatch: {{command: [m, '{{agents}}']}}"
+    await ok(api.post("/games", await upload(api.node, tmp_path, text=game)))
+
+
+async def claim(api, work_type, node_id="own", **labels):
+    capabilities = {"labels": labels}
+    node = {"node_id": node_id, "incarnation": 1, "roles": ["worker"], "allow_code": True}
+    await ok(
+        api.post(
+            "/nodes/register", node | {"capabilities": capabilities, "games": {"ringraft.run": []}, "version": __version__}
+        )
+    )
+    return (await ok(api.post("/work/claim", {"node_id": node_id, "work_types": [work_type]})))["work"]
+
+
+async def test_an_item_names_its_author_however_it_was_added(api, tmp_path):
+    await add_game(api, tmp_path)
+    developer, submitter = sent_by("developer"), sent_by("submitter")
+    await ok(api.post("/work/add", COMMAND, **developer))
+    await ok(api.post("/work/add_batch", {"items": [COMMAND]}, **developer))
+    await ok(api.post("/schedules", {"schedule_id": "s", "every_s": 60, "item": COMMAND}, **developer))
+    await ok(api.post("/schedules/s/run", None, **submitter))
+    await ok(api.post("/campaigns", COMMAND | {"target": 1}, **developer))
+    assert [(await claim(api, "ringraft.run"))["author"] for _ in range(4)] == ["developer:d"] * 4
+
+    await ok(api.post("/loop/start", {"board_type": "mine", "endless": True}, **submitter))
+    played = await claim(api, "selfplay")
+    report = {"work_id": played["work_id"], "token": played["lease"]["token"], "then": {"work_type": "next"}}
+    await ok(api.post("/work/complete", report))
+    assert played["author"] == (await claim(api, "next"))["author"] == "submitter:s"
+
+    machine = api.node.replica.machine
+    assert StateMachine.restore(machine.snapshot()).item(played["work_id"])["author"] == "submitter:s"
+
+
+@pytest.mark.parametrize("labels", [{"zone": "eu"}, {"zone": "eu", "ringraft": "any"}])
+@pytest.mark.parametrize("path", ["/work/add", "/campaigns"])
+async def test_own_labels_keep_the_trusted_label_of_the_game(api, tmp_path, path, labels):
+    await add_game(api, tmp_path)
+    games = [{"games": 1, "files": [{"sha256": "5" * 64, "bytes": 1}]}]
+    training = {"work_type": "training", "config": {"board_type": "mine"}, "requirements": {"labels": labels}}
+    training |= {"work_id": "t"} if path == "/work/add" else {"campaign_id": "t", "training": {"min_games": 1}}
+    for status in (("added", "created"), ("exists",)):
+        assert (await ok(api.post(path, training, **sent_by("submitter"))))["status"] in status
+    await ok(api.post("/datasets/mine_2p/import", {"source": "5" * 64, "items": games}))
+    assert await claim(api, "training", "rented", **labels) is None
+    work = await claim(api, "training", "home", zone="eu", ringraft="trusted")
+    assert work["requirements"]["labels"] == {"ringraft": "trusted", "zone": "eu"}
+
+
+async def test_a_submitters_import_names_the_model_that_it_replaces_and_is_undone_by_a_rollback(api, monkeypatch):
+    monkeypatch.setattr("ringraft.api.training.generations.check_files", lambda call, generation: [])
+    good, bad = "1" * 64, "2" * 64
+    for model, token in ((good, "developer"), (bad, "submitter")):
+        body = {"source": model, "model": model, "state": {"files": [model[:-1] + "f"], "bytes": 1}}
+        await ok(api.post("/datasets/hex8_2p/import", body, **sent_by(token)))
+    assert (await entries(api))[0]["detail"] == Naming("hex8_2p", bad, good)
+
+    # A submitter cannot take that way back away, even with two requests that both see a pin.
+    await ok(api.post("/data/pin", {"sha256": good}, **sent_by("submitter")))
+    await ok(api.post("/data/unpin", {"sha256": good}, **sent_by("submitter")))
+    assert api.node.cluster.append(api.node.cluster.proposed[-1]).code == "not_found"
+    assert (await api.post("/data/unpin", {"sha256": good}, **sent_by("submitter")))[0] == 403
+
+    await ok(api.post("/models/hex8_2p/rollback", {"to": 1}, **sent_by("developer")))
+    tables = api.node.replica.machine.tables
+    assert tables.configs["hex8_2p"].model.hex() == good
+    assert [file.hex() for file in tables.datasets["hex8_2p"].state] == [good[:-1] + "f"]
+
+
+async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
+    model = "1" * 64
+    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
+    assert (await ok(api.get("/admin/config")))["settings"]["auth.reserve_model_imports"]["value"] is True
+    selfplay = {"work_type": "selfplay", "config": {"board_type": "hex8", "model": model}}
+    status, problem, _ = await api.post("/work/add", selfplay, **sent_by("submitter"))
+    assert status == 403 and problem["detail"] == Naming("auth.reserve_model_imports", "developer")
+    await ok(api.post("/datasets/hex8_2p:a/import", {"source": model, "model": model}, **sent_by("developer")))
+    await ok(api.post("/work/add", selfplay, **sent_by("submitter")))
+    await ok(api.post("/loop/start", {"board_type": "hex8", "name": "a", "endless": True}, **sent_by("submitter")))

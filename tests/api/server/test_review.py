@@ -321,17 +321,18 @@ async def test_a_match_without_players_names_only_those_of_its_game(scene):
 
 
 async def test_only_a_trusted_token_gives_the_label_that_a_training_requires(scene, tmp_path):
-    train = "{command: [t, '{files}'], requirements: {labels: {ringraft: trusted}}}"
+    train = "{command: [t, '{files}'], requirements: {labels: {ringraft: trusted, zone: us}}}"
     game = f"name: mine\nselfplay: {{command: [p]}}\ntrain: {train}"
     await ok(scene.admin.post("/games", await upload(scene.cluster.nodes["n2"], tmp_path, text=game)))
     await ok(scene.admin.post("/work/add", new("training", {"board_type": "mine"})))
     home = await scene.worker("home", trusted=True)
     registration = {"incarnation": 1, "roles": ["worker"], "allow_code": True}
+    labelled = {"labels": {"ringraft": "trusted", "zone": "us"}}
     # Registered as an earlier release would have stored it, and then by the worker itself.
     for api in (scene.admin, scene.stranger):
-        await ok(api.post("/nodes/register", {**registration, "node_id": "w1", "capabilities": TRUSTED}))
+        await ok(api.post("/nodes/register", {**registration, "node_id": "w1", "capabilities": labelled}))
         assert await scene.claim("training") is None
-        assert await scene.claim("training", capabilities=TRUSTED) is None
+        assert await scene.claim("training", capabilities=labelled) is None
     await refused(scene.stranger.post("/work/claim", {"node_id": "home"}), 403)
     await refused(scene.stranger.post("/nodes/register", {**registration, "node_id": "w1", "roles": ["voter"]}), 403)
     pipeline = await scene.given("pipeline", {"board_type": "mine"})
@@ -340,7 +341,7 @@ async def test_only_a_trusted_token_gives_the_label_that_a_training_requires(sce
     leaf = await scene.given("selfplay", {"board_type": "mine"})
     assert (await refused(scene.complete(leaf, then=new("deploy"))))["detail"] == Naming("registered game")
     await ok(home.post("/nodes/register", {**registration, "node_id": "home"}))
-    assert (await scene.claim("training", home, capabilities={"cpus": 1}))["work_type"] == "training"
+    assert (await scene.claim("training", home, capabilities={"labels": {"zone": "us"}}))["work_type"] == "training"
 
 
 async def test_quotas_refuse_refill_and_are_listed(empty):

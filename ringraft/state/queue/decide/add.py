@@ -81,8 +81,8 @@ class NewItems:
     """The items that one command adds. All are validated first, so an error in one rejects them all.
 
     ``finishing`` is the item that the same command completes. It counts as COMPLETED and its unique key as free. The
-    new items inherit its submitter and trace. ``added_by`` has the worker that chose the requested items, and the one
-    that chose ``then``.
+    new items inherit its submitter, author and trace. ``added_by`` has the worker that chose the requested items, and
+    the one that chose ``then``.
     """
 
     def __init__(
@@ -94,6 +94,7 @@ class NewItems:
         submitter: str = "",
         trace: str = "",
         added_by: tuple[str, str] = ("", ""),
+        author: str = "",
     ) -> None:
         self._added_by = added_by
         self._tables = tables
@@ -102,6 +103,7 @@ class NewItems:
         self._parent = parent
         self._finishing = finishing
         self._submitter = submitter if finishing is None else finishing.spec.submitter
+        self._author = author if finishing is None else finishing.spec.author
         self._trace = trace if finishing is None else finishing.spec.trace
         self.items: dict[str, Item | None] = {}
         """The new items, oldest first."""
@@ -181,7 +183,19 @@ class NewItems:
         assert position < SEQS_PER_ENTRY
         work_id = new.work_id if new.work_id is not None else self._generate_id(position)
         seq = at.index * SEQS_PER_ENTRY + position
-        spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, None, self._submitter, self._trace, None, added_by)
+        spec = ItemSpec(
+            work_id,
+            seq,
+            new,
+            self._parent,
+            at.wall_ms,
+            None,
+            self._submitter,
+            self._trace,
+            None,
+            added_by,
+            self._author,
+        )
         item = Item(spec, PENDING)
         self.items[spec.id] = item
         if new.unique_key is not None:

@@ -122,7 +122,7 @@ def _completed(end: End) -> Done:
 @decides(ops.Record)
 def record(tables: QueueTables, op: ops.Record, at: EntryContext) -> Decision | Rejected:
     """Validate an item whose work was done elsewhere, and add it as COMPLETED."""
-    planned = NewItems(tables, at, parent=None)
+    planned = NewItems(tables, at, parent=None, author=op.by)
     fault = planned.plan((op.item,), ("",))
     if fault is not None:
         return fault

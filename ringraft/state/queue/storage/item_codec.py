@@ -40,8 +40,10 @@ def pack_spec(spec: ItemSpec) -> bytes:
     """The canonical encoding of an item's immutable part."""
     parts = ["spec", spec.work_id, spec.seq, _NEW.encode(spec.new), spec.parent, spec.created_wall_ms]
     # The trailing fields are written only when set.
-    if spec.retries is not None or spec.added_by:
+    if spec.retries is not None or spec.added_by or spec.author:
         parts += (spec.minted, spec.submitter, spec.trace, spec.retries and _RETRIES.encode(spec.retries))
+        if spec.author:
+            return pack([*parts, spec.added_by, spec.author])
         return pack([*parts, spec.added_by] if spec.added_by else parts)
     if spec.trace:
         return pack([*parts, spec.minted, spec.submitter, spec.trace])

@@ -95,7 +95,7 @@ def create(
     if key not in tables.classes and len(tables.classes) + bool(others) >= tables.limits.classes_max:
         return full("classes_max", tables.limits.classes_max, "classes of live items and campaigns")
     order = op.order
-    record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms)
+    record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms, op.by)
     tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
     if order.games is not None:
         tally = replace(tally, fresh=min(Totals(*games_of(tables, key_of(order)).totals).games, UNITS_MAX))

@@ -53,7 +53,11 @@ def pin(tables: TrainingTables, op: ops.PinFile, at: EntryContext) -> Decision |
 @decides(ops.UnpinFile)
 def unpin(tables: TrainingTables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
     """Remove a pin. A file without one is dropped from the earlier models and states, which are kept like pins."""
-    records = {("pin", op.sha256): None} if op.sha256 in tables.pins else _without_model(tables, op.sha256)
+    records: dict[RecordId, Any] = {}
+    if op.sha256 in tables.pins:
+        records["pin", op.sha256] = None
+    elif not op.is_pin_only:
+        records = _without_model(tables, op.sha256)
     if not records:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})

@@ -35,6 +35,8 @@ from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
 LOOPS_MAX = 256
 """The most loops that have a record. The one that ended first makes room for a new one."""
 WHY_CHARS_MAX = 1200
+AUTHORS_SINCE = 10
+"""The version since which an endless loop's items name who has started it."""
 STAGES = (GAMES, "training", "evaluation")
 """The work types whose time is counted, in the order of ``UsageRecord.busy_ms``."""
 
@@ -193,11 +195,12 @@ class LoopChanges:
             if other.order is not None and other.key == record.key and not other.has_ended:
                 fix = "resume or cancel it" if other.state == PAUSED else "change it with 'loop set', cancel it"
                 return Rejected("conflict", f"{name} already trains {record.key}: {fix}, or choose another name")
+        by = record.by if self._tables.version >= AUTHORS_SINCE else ""
         for order in (record.order.play, record.order.train):
             name = loops.campaign_id(order)
             if order.loop != record.loop_id or key_of(order) != record.key:
                 return Rejected("invalid_field", f"the campaign {name} is not one of {record.loop_id}")
-            created = campaign.create(self._tables, ops.CreateCampaign(order, name), self._at, beside)
+            created = campaign.create(self._tables, ops.CreateCampaign(order, name, by), self._at, beside)
             if isinstance(created, Rejected):
                 return created
             self.records |= created.records
