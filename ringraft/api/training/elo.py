@@ -245,7 +245,7 @@ async def record(call: Call) -> ResultRecorded:
     }
     op = call.service.submission.verbs["add"].build(item, call.principal)
     assert isinstance(op, Add)
-    added = await commit(call, call.command(VERB, Record(op.item)), VERB)
+    added = await commit(call, call.command(VERB, Record(op.item, call.principal.known_name)), VERB)
     await _add_to_result_log(call, results, work_id)
     return {"status": added["status"], "work_id": work_id}
 

@@ -122,13 +122,9 @@ async def add_game(api, tmp_path):
 
 
 async def claim(api, work_type, node_id="own", **labels):
-    capabilities = {"labels": labels}
-    node = {"node_id": node_id, "incarnation": 1, "roles": ["worker"], "allow_code": True}
-    await ok(
-        api.post(
-            "/nodes/register", node | {"capabilities": capabilities, "games": {"ringraft.run": []}, "version": __version__}
-        )
-    )
+    node = {"node_id": node_id, "incarnation": 1, "roles": ["worker"], "version": __version__}
+    offer = {"capabilities": {"labels": labels}, "allow_code": True, "games": {"ringraft.run": []}}
+    await ok(api.post("/nodes/register", node | offer))
     return (await ok(api.post("/work/claim", {"node_id": node_id, "work_types": [work_type]})))["work"]
 
 
