@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import configparser
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,8 @@ REGION: Final = "us-east-1"
 """The region when none is set. Stores without regions accept it."""
 KEY_ID: Final = "aws_access_key_id"
 SECRET_KEY: Final = "aws_secret_access_key"
+ENDPOINT_VARIABLES: Final = ("aws_endpoint_url_s3", "aws_endpoint_url")
+REGION_VARIABLES: Final = ("aws_region", "aws_default_region")
 FILE_BYTES_MAX: Final = 1 << 16
 
 
@@ -63,8 +65,8 @@ def access_of(
     if missing := missing_extra("s3", "obstore"):
         raise BadAccess(f"the object store {url} needs {missing}")
     found = {name.lower(): value.strip() for name, value in variables.items() if value.strip()}
-    endpoint = endpoint or found.get("aws_endpoint_url_s3") or found.get("aws_endpoint_url")
-    region = region or found.get("aws_region") or found.get("aws_default_region")
+    endpoint = endpoint or _first_of(ENDPOINT_VARIABLES, found)
+    region = region or _first_of(REGION_VARIABLES, found)
     if file is None and KEY_ID not in found and "aws_shared_credentials_file" in found:
         file = Path(found["aws_shared_credentials_file"])
     if file is not None:
@@ -74,15 +76,18 @@ def access_of(
             f"the object store {url} needs credentials; set {KEY_ID.upper()} and {SECRET_KEY.upper()}, "
             "or data.store_credentials_file"
         )
-    endpoint = endpoint or found.get("endpoint_url") or None
+    endpoint = endpoint or _first_of(("endpoint_url", *ENDPOINT_VARIABLES), found)
+    region = region or _first_of(("region", *REGION_VARIABLES), found)
     if endpoint is not None and not endpoint.startswith(("http://", "https://")):
         raise BadAccess(f"the store's endpoint is {endpoint[:200]!r}; it must start with https:// or http://")
     credentials = found[KEY_ID], found[SECRET_KEY], found.get("aws_session_token") or None
     if not all(one.isascii() and one.isprintable() and " " not in one for one in credentials if one):
         raise BadAccess(f"a credential in {file or 'the AWS_ variables'} has a space or a special character; remove it")
-    return Access(
-        bucket, prefix, endpoint and endpoint.rstrip("/"), region or found.get("region") or REGION, *credentials
-    )
+    return Access(bucket, prefix, endpoint and endpoint.rstrip("/"), region or REGION, *credentials)
+
+
+def _first_of(names: Sequence[str], values: Mapping[str, str]) -> str | None:
+    return next((values[name] for name in names if values.get(name)), None)
 
 
 def _read(file: Path, profile: str) -> dict[str, str]:

@@ -32,6 +32,21 @@ def test_a_file_replaces_the_variables(tmp_path, text):
     assert (access.key_id, access.secret_key, access.session_token) == ("f", "s%/+=", None)
 
 
+@pytest.mark.parametrize(
+    ("endpoint", "region"),
+    [
+        ("endpoint_url", "region"),
+        ("AWS_ENDPOINT_URL", "AWS_REGION"),
+        ("export AWS_ENDPOINT_URL_S3", "export AWS_DEFAULT_REGION"),
+    ],
+)
+def test_a_file_can_name_the_endpoint_and_the_region_in_either_form(tmp_path, endpoint, region):
+    keys = "AWS_ACCESS_KEY_ID=f\nAWS_SECRET_ACCESS_KEY=s\n"
+    (tmp_path / "keys").write_text(f'{keys}{endpoint}="http://127.0.0.1:2"\n{region}=auto\n')
+    access = access_of("s3://bucket", {}, None, None, tmp_path / "keys")
+    assert (access.endpoint, access.region) == ("http://127.0.0.1:2", "auto")
+
+
 @pytest.mark.parametrize("content", [b"", b"hunter2", "aws_access_key_id=hunter2".encode("utf-16")])
 def test_a_wrong_file_is_named_and_never_quoted(tmp_path, content):
     (tmp_path / "keys").write_bytes(content)
