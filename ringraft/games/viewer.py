@@ -5,6 +5,7 @@ Such a file may come from a stranger's machine. Only what passes these types and
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ ROWS_MAX: Final = 64
 TEXT_CHARS_MAX: Final = 128
 """For a row of a board, a player, a result and a move."""
 VALUE_MAX: Final = 1e15
+NOT_FINITE: Final = re.compile(rb'"(\w{1,64})"\s*:\s*(NaN|-?Infinity)')
 
 _decode_game = msgspec.json.Decoder(ViewerGame).decode
 
@@ -42,10 +44,18 @@ def parse(content: bytes) -> ViewerFile:
             if game.get("style") == "hex":
                 _check_hex_grid(game)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            cause = str(error)[: 2 * TEXT_CHARS_MAX]
+            cause = _cause_of(error, line)[: 2 * TEXT_CHARS_MAX]
             return {"games": games, "fault": f"line {number}: {cause}; see docs/reference/game-records.md"}
         games.append(game)
     return {"games": games, "fault": fault}
+
+
+def _cause_of(error: Exception, line: bytes) -> str:
+    """Python's ``json`` writes NaN and Infinity, which msgspec refuses only as an invalid character."""
+    if "JSON is malformed" in str(error) and (found := NOT_FINITE.search(line)):
+        field, value = (part.decode("utf-8", "replace") for part in found.groups())
+        return f"{field} is {value}, which JSON does not have; write null, or leave the field out"
+    return str(error)
 
 
 def _check_limits(game: ViewerGame) -> None:

@@ -19,6 +19,8 @@ def test_a_byte_order_mark_blank_lines_and_unknown_fields_are_ignored():
     ("change", "named"),
     [
         ({"players": []}, "players has 0"),
+        ({"moves": [{"board": ["."], "value": float("nan")}]}, "value is NaN"),
+        ({"moves": [{"board": ["."], "value": float("-inf")}]}, "value is -Infinity"),
         ({"result": 1}, "result"),
         ({"result": "x" * 129}, "result has a text of 129"),
         ({"style": "url(x)"}, "style"),
