@@ -28,7 +28,7 @@ from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
-from ringraft.worker.files.artifacts import DATA_FILE
+from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.machine.user import open_own
@@ -289,6 +289,8 @@ def _training(item: _Item) -> Result:
     item.inputs[f"{unread.GAMES} to {files[-1].parent.name}"] = files[::-1]
     run = yield from item.call({"model": item.model(), **state, **window, **totals})
     result = run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
+    if result["model_name"] is not None:
+        (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(result["model_name"]))
     return result | ({"window_share": len(files) / listed} if len(files) < listed else {})
 
 

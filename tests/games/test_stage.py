@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.games import check, stage
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.executors import Executor
@@ -312,6 +313,14 @@ def test_selfplay_whose_data_matches_nothing_or_whose_rows_are_needed_and_wrong_
     script = """echo > $out/a; echo '{"rows": "many"}'"""
     assert run(task("selfplay", script)).result["rows"] == "many"
     assert "rows = 'many'" in run(task("selfplay", script, train={"command": ["t", "{total_rows}"]})).error
+
+
+@pytest.mark.parametrize(("work_type", "name"), [("training", "net"), ("selfplay", "games.viewer.jsonl")])
+def test_a_small_model_and_the_file_for_the_viewer_are_never_packed(task, work_type, name):
+    script = f"for n in $(seq 700); do echo larger > $out/$n.log; done; echo > $out/{name}"
+    made = task(work_type, script + """; echo '{"model": "net"}'""")
+    run(made)
+    assert {name, OVERFLOW_NAME} <= {one.entry["name"] for one in find_artifacts([], made.context.sources).artifacts}
 
 
 def test_files_of_0_bytes_are_no_games(task):

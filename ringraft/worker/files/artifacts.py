@@ -17,6 +17,7 @@ from pathspec import GitIgnoreSpec
 
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
+from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 FILES_MAX: Final = 100_000
@@ -24,6 +25,8 @@ FILES_MAX: Final = 100_000
 OVERFLOW_ENTRY_BYTES: Final = 256
 DATA_FILE: Final = "data-patterns.txt"
 """If the run directory has this file, only the artifacts that match its patterns are training data."""
+MODEL_FILE: Final = "model-name.txt"
+"""If the run directory has this file, the artifact that it names is never packed."""
 
 
 class BadArtifacts(StoreError):
@@ -200,14 +203,20 @@ def _entry_bytes(artifact: Artifact) -> int:
 
 
 def _pack_overflow(found: Found, sources: Sources) -> None:
-    """Keep the files that the result names, and the largest others. Pack the rest into a tar archive.
+    """Keep the files that the result or the cluster reads by name, and the largest others.
 
-    Files that are not training data get an archive of their own.
+    The rest go into a tar archive. Files that are not training data get one of their own.
     """
     has_others = any(one.path is not None and one.entry.get("data") is False for one in found.artifacts)
     room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES * (1 + has_others)
     packed: list[Artifact] = []
-    for artifact in sorted(found.artifacts, key=lambda one: (not one.is_listed, -one.size_bytes)):
+    model = _model_name(sources)
+
+    def rank(one: Artifact) -> tuple[bool, bool, bool, int]:
+        name = "" if one.is_listed else one.entry["name"]
+        return not one.is_listed, name != model, name != VIEWER_FILE, -one.size_bytes
+
+    for artifact in sorted(found.artifacts, key=rank):
         room -= _entry_bytes(artifact)
         if room < 0 and artifact.is_listed:
             raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
@@ -220,6 +229,13 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
             entry = {"name": OVERFLOW_NAME, "packed": len(some), **mark}
             found.artifacts.append(Artifact(entry, _archive(some, sources)))
     found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
+
+
+def _model_name(sources: Sources) -> str | None:
+    if not os.path.lexists(sources.run / MODEL_FILE):
+        return None
+    with open_plain(sources.run / MODEL_FILE, sources.uid) as file:
+        return os.fsdecode(file.read(PAYLOAD_BYTES_MAX))
 
 
 def _archive(packed: list[Artifact], sources: Sources) -> Path:

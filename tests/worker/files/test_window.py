@@ -40,7 +40,8 @@ class Trainer:
         (out := self.root / "out").mkdir()
         for number in range(GAMES):
             (out / f"{number:02}.sgf").write_text(f"{number:03}")
-        (out / VIEWER_FILE).write_text("[]")
+        (out / "sample").mkdir()
+        (out / "sample" / VIEWER_FILE).write_text("[]")
         files = Files(self.remote)
         kept = await Staging(files).keep(None, Sources(self.root, self.root, out, collect=True), lambda _: None)
         files.close()
