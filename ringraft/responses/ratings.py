@@ -49,6 +49,7 @@ class RatedResult(TypedDict):
     distinct: int | None
     node: str | None
     is_set_aside: bool
+    is_excluded: bool
 
 
 class SetAside(TypedDict):

@@ -29,6 +29,7 @@ from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorke
 from ringraft.state.commands import Add, Record
 from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.state.training.outliers import set_aside
+from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
 from ringraft.training.history.leaderboard import rating_view, result_view, workers_view
 from ringraft.training.history.progress import origins
 from ringraft.training.history.result_table import digest_of
@@ -192,8 +193,10 @@ async def history(call: Call) -> Page[RatedResult]:
         found, cursor = await results_of(call).history(config, query.get("cursor"), limit, models)
     except BadCursor:
         raise _bad_cursor() from None
-    aside = set_aside(call.node.replica.machine.tables)
-    return {"items": [result_view(result, aside) for result in found], "next_cursor": cursor}
+    tables = call.node.replica.machine.tables
+    aside = set_aside(tables)
+    excluded = {variant: ResultFilter(excluded_results(tables, variant)) for variant in {one.config for one in found}}
+    return {"items": [result_view(one, aside, excluded[one.config]) for one in found], "next_cursor": cursor}
 
 
 async def workers(call: Call) -> MatchWorkers:
@@ -384,8 +387,8 @@ def routes() -> list[Route]:
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
               doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats. "
                   "`node` is the worker that played; null for games played elsewhere. A result that `is_set_aside` "
-                  "does not count. `GAME:NAME` selects the results of that run's models; its pages may be short or "
-                  "empty although `next_cursor` is set.",
+                  "or `is_excluded` does not count. `GAME:NAME` selects the results of that run's models; its pages "
+                  "may be short or empty although `next_cursor` is set.",
               answers=[Answer(200, "A page, newest first.", Page[RatedResult])],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
         Route("GET", "/elo/workers", workers, (Role.READER,), "List the workers whose results do not count", "training",

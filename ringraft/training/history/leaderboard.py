@@ -13,6 +13,7 @@ from ringraft.state.records import CampaignOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
+from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import (
@@ -48,7 +49,7 @@ def rating_view(rank: int, rating: Rating, seen: Mapping[str, int]) -> ratings.R
     }
 
 
-def result_view(result: GameResult, aside: Mapping[str, int]) -> ratings.RatedResult:
+def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFilter) -> ratings.RatedResult:
     wins, draws, losses = result.pair or result.counts or (None, None, None)
     return {
         "key": result.key,
@@ -66,6 +67,7 @@ def result_view(result: GameResult, aside: Mapping[str, int]) -> ratings.RatedRe
         "distinct": result.distinct,
         "node": result.node,
         "is_set_aside": result.at_wall_ms >= aside.get((result.node or "").lower(), math.inf),
+        "is_excluded": excluded.covers(result.work_id, result.agents, result.node, result.at_wall_ms),
     }
 
 

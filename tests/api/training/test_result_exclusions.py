@@ -67,6 +67,8 @@ async def test_an_excluded_result_leaves_every_voters_ratings_until_it_is_includ
     assert tried["changed"] == {"results": 1, "games": 100_000} and await boards() == ruined != sound
     assert await ok(api.post("/elo/exclude", wrong | {"why": "a slip"})) == tried | {"dry_run": False}
     assert await boards() == sound
+    history = (await ok(api.get("/elo/history")))["items"]
+    assert [one["work_id"] for one in history if one["is_excluded"]] == [wrong["item"]]
     [rule] = (await ok(api.get("/elo/exclusions?config=hex5")))["items"]
     assert (rule["item"], rule["why"]) == (wrong["item"], "a slip")
     restored = StateMachine.restore(cluster.nodes["n2"].replica.machine.snapshot())
