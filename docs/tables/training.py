@@ -26,6 +26,7 @@ from ringraft.state.training.decide import (
     loop,
     loop_items,
     play,
+    result_exclusion,
     rollback,
 )
 from ringraft.training.history import workers
@@ -87,6 +88,10 @@ DATASETS = {
 MATCHES = {
     "Rating games after one gate": f"{judging.RATING_GAMES_MAX}",
     "Agents in one fit": f"{fit.UNKNOWNS_MAX:,}; a difference across two fits gets a wider interval",
+    "Exclusions of a variant's results": (
+        f"{result_exclusion.RULES_MAX:,}, and {result_exclusion.BROAD_RULES_MAX} of them without `--item`"
+    ),
+    "Variants with such exclusions": f"{result_exclusion.VARIANTS_MAX}",
     "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
     "Agents of a tournament": f"{pairing.AGENTS_MAX}",
     "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",
