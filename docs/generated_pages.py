@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from docs.tables import operations, problems, training
+from docs.tables import operations, permissions, problems, training
 from docs.tables.render import cell
 from ringraft.api.app import route_table
 from ringraft.api.server import openapi
@@ -31,6 +31,7 @@ def committed_pages() -> dict[Path, str]:
     pages = {
         "Fields": [*training.FIELDS, *operations.FIELDS],
         "Limits": [*training.LIMITS, *operations.LIMITS],
+        "Permissions": permissions.TABLES,
         "Problems": problems.TABLES,
     }
     return {

@@ -66,7 +66,7 @@ class Effect:
 RUN_COMMAND: Final = Effect(
     "run_command", Area.CODE, Role.DEVELOPER,
     "run a command on workers, also by a schedule or a campaign",
-    undo="`work cancel` stops it.",
+    undo="`work cancel`",
 )  # fmt: skip
 SHIP_CODE: Final = Effect(
     "ship_code", Area.CODE, Role.DEVELOPER,
@@ -112,11 +112,11 @@ IMPORT_GAMES: Final = Effect(
 RECORD_RESULT: Final = Effect(
     "record_result", Area.RUN, Role.SUBMITTER,
     "record the result of a match that was played elsewhere",
-    is_for_workers_too=True,
+    undo="`elo exclude`", is_for_workers_too=True,
 )  # fmt: skip
 EXCLUDE: Final = Effect(
     "exclude", Area.RUN, Role.DEVELOPER,
-    "roll a run back, or exclude or include what it has played",
+    "roll a run back, or exclude or include its games and results",
     undo="Another rollback, or the opposite command",
 )  # fmt: skip
 
@@ -128,7 +128,7 @@ UNPIN: Final = Effect(
 DROP_KEPT: Final = Effect(
     "drop_kept", Area.WAY_BACK, Role.DEVELOPER,
     "let a run's earlier model or kept state expire",
-    undo="`data pin` keeps the file, until it expires.",
+    undo="`data pin` saves the file, until it expires",
 )  # fmt: skip
 DELETE: Final = Effect(
     "delete", Area.WAY_BACK, Role.ADMIN,
@@ -144,7 +144,7 @@ ADD_STANDING_WORK: Final = Effect(
 STEER: Final = Effect(
     "steer", Area.MONEY, Role.SUBMITTER,
     "cancel, repeat, pause, resume or change anybody's work and loops, including a budget",
-    undo="The opposite command. The entry has a loop's old settings.",
+    undo="The opposite command; the entry has a loop's old settings",
 )  # fmt: skip
 RENT: Final = Effect(
     "rent", Area.MONEY, Role.ADMIN,
@@ -165,7 +165,7 @@ ENROL: Final = Effect(
 LOCK_FLEET: Final = Effect(
     "lock_fleet", Area.ACCESS, Role.ADMIN,
     "take, renew or release the lock of fleet updates",
-    undo="It expires.", advice="choose another name for the lock",
+    undo="It expires", advice="choose another name for the lock",
 )  # fmt: skip
 ADMINISTER: Final = Effect(
     "administer", Area.ACCESS, Role.ADMIN,

@@ -234,6 +234,7 @@ function detailsCard(item, attempts) {
       ["Checkpoint", item.checkpoint && bytes(item.checkpoint.bytes)],
       ["Game", item.game && `${item.game.name}, version ${item.game.version}`],
       ["Campaign", item.campaign && h("a", { href: href("campaigns") }, item.campaign)],
+      ["Author", item.author],
       ["Added by", item.parent && itemLink(item.parent)],
       ["Only on", item.target_node],
       ["Never on", item.excluded_nodes.join(", ")],
