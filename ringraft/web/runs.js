@@ -4,7 +4,7 @@
 import { href } from "./address.js";
 import { trainingLink } from "./branches.js";
 import { h } from "./dom.js";
-import { cost, count, duration, NONE, percent, plural } from "./format.js";
+import { cost, count, duration, NONE, percent, plural, sum } from "./format.js";
 import { planBadge } from "./plans.js";
 import { verdictBadge } from "./strength.js";
 import { card, meter, muted, table } from "./widgets.js";
@@ -38,8 +38,8 @@ export function allRunsCard({ items, others }) {
     ["Generations", (run) => count(run.generations), "number wide"],
     ["Stronger?", (run) => verdictBadge(run.verdict)],
     ["Elo", eloCell, "number"],
-    ["Share", shareCell, "number wide"],
-    ["Item time", (run) => duration(3600 * run.item_hours), "number wide"],
+    ["Share now", shareCell, "number wide"],
+    ["Time so far", (run) => timeCell(run, items), "number wide"],
     [["Cost", h("small.narrow", "Share")], (run) => [costCell(run), h("small.narrow", shareText(run))], "number"],
   ];
   const note = "Each variant has its own Elo scale. The share is of the items that are running now.";
@@ -95,6 +95,16 @@ function shareCell(run) {
     { title: plural(run.running_items, "running item") },
     meter(100 * run.share, "blue", shareText(run)),
   );
+}
+
+/**
+ * The time of a run's items, and its part of all runs' time. On a small cluster that says more than the present share.
+ * @param {Run} run
+ * @param {Run[]} runs
+ */
+function timeCell({ item_hours: hours }, runs) {
+  const allHours = sum(runs.map((run) => run.item_hours));
+  return hours > 0 ? [duration(3600 * hours), muted(` · ${percent((100 * hours) / allHours)}`)] : muted(NONE);
 }
 
 /** @param {Run} run */
