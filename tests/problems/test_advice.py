@@ -180,7 +180,7 @@ async def stuck_work(run):
     item = await run.until_after(3, "training")
     lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
     await run.post("/work/start", **lease)
-    with mock.patch.object(work.copies, "hung_items", return_value=[tables.items[item["work_id"]]]):
+    with mock.patch.object(work.hangs, "hung_items", return_value=[tables.items[item["work_id"]]]):
         yield listed(run, "items_hung")
     await run.post("/work/renew", node_id="w1", leases=[lease | {"waiting": "waiting for a file"}])
     yield listed(run, "items_waiting")
