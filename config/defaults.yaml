@@ -40,8 +40,8 @@ tls:                       # these three files encrypt all traffic on the port; 
 
 raft:
   heartbeat_ms: 75         # interval of the leader's heartbeats; the next two settings scale with it unless you set them
-  election_min_ms: 300     # shortest election timeout: 4 heartbeats, so that two lost ones are harmless
-  election_max_ms: 500     # longest election timeout: 6 2/3 heartbeats; the spread avoids split votes
+  election_min_ms: 300     # shortest election timeout: 4 heartbeats, so that two lost ones are harmless. It grows with the delays that a voter sees, unless you set it or the next
+  election_max_ms: 500     # longest election timeout: 6 2/3 heartbeats; the spread avoids split votes. It grows likewise, up to 4 s
   snapshot_entries: 20000  # log entries between snapshots; fewer if the entries reach 64 MiB, more if the snapshot is much larger than the entries
   entry_bytes_max: 8388608 # 8 MiB; largest log entry, so that one entry is sent within a heartbeat or two
   entry_commands_max: 4096 # maximum commands, and maximum leases granted, in one log entry
@@ -52,7 +52,7 @@ consensus:
   mode: raft               # raft: Raft's election; bully: the voter with the highest priority takes a leader lease; hybrid: Raft's election, then a transfer to that voter. cluster-wide
   lease_s: 10              # bully: duration of the leader lease; Raft makes a partitioned leader step down much earlier
   renew_s: 2               # bully: interval of leader lease renewals; the lease survives four lost ones
-  election_timeout_s: null # bully: time for a candidate to win the lease, and then to become Raft leader; null: twice raft.election_max_ms
+  election_timeout_s: null # bully: time for a candidate to win the lease, and then to become Raft leader; null: twice raft.election_max_ms, and grows with it
   settle_s: 5              # bully, hybrid: time that a higher-priority voter must be up to date before it takes over
   drift_max: 0.01          # bully: largest relative clock drift; quartz has 0.0001, a busy virtual machine more
 
@@ -251,7 +251,7 @@ tracing:
   export: null             # send spans to an OpenTelemetry collector, by OTLP over HTTP (the extra otel); null: on if endpoint is set
   endpoint: null           # the collector, http://host:4318; null: OTEL_EXPORTER_OTLP_ENDPOINT. The OTEL_* variables set the rest, such as sampling
 
-# The values that membership.profile sets. wan: for round trips up to 250 ms.
+# The values that membership.profile sets. wan: fewer heartbeats, and more patience with far nodes.
 # legacy: the timeouts of the earlier orchestrator; "seed" is an alias of it.
 profiles:
   legacy:
