@@ -7,8 +7,9 @@ from ringraft.auth.effects import TABLE, Area, Effect
 from ringraft.auth.principals import Role
 
 INTRODUCTION = """
-Each effect needs its role however it is asked for, and all but the routine ones get an entry in [the audit log](../security.md#the-audit-log).
-A developer may do what a submitter may, and an admin everything. "Workers" means the [follow-ups](../security.md#follow-ups) of a report."""
+Each effect needs its role however it is asked for. All but the routine ones get an entry in
+[the audit log](../security.md#the-audit-log). A developer may do what a submitter may, and an admin everything.
+"Workers" means the [follow-ups](../security.md#follow-ups) of a report, which are limited for an untrusted worker."""
 COLUMNS = ("Effect", "Who may", "What it is", "How it is undone")
 
 

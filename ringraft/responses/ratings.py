@@ -49,6 +49,8 @@ class RatedResult(TypedDict):
     distinct: int | None
     node: str | None
     is_set_aside: bool
+    author: NotRequired[str]
+    """Who has recorded it with ``/elo/result``, as long as the archive has its item."""
     is_excluded: bool
 
 

@@ -18,6 +18,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training.elo_sync import ELO_SYNC, PAGE_RESULTS
 from ringraft.api.training.progress import line_of
+from ringraft.api.work.routes import archived
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -196,7 +197,13 @@ async def history(call: Call) -> Page[RatedResult]:
     tables = call.node.replica.machine.tables
     aside = set_aside(tables)
     excluded = {variant: ResultFilter(excluded_results(tables, variant)) for variant in {one.config for one in found}}
-    return {"items": [result_view(one, aside, excluded[one.config]) for one in found], "next_cursor": cursor}
+    rows = [result_view(one, aside, excluded[one.config]) for one in found]
+    for row in rows:
+        if row["source"] == RECORDED:
+            item = call.node.replica.machine.item(row["work_id"]) or await archived(call, row["work_id"])
+            if item is not None and "author" in item:
+                row["author"] = item["author"]
+    return {"items": rows, "next_cursor": cursor}
 
 
 async def workers(call: Call) -> MatchWorkers:

@@ -132,7 +132,8 @@ commands.read(
     Rows("items", {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
                    "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
                    "?RATED": _is_rated, "WORK ID": "work_id",
-                   "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node")},
+                   "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
+                   "?AUTHOR": lambda row: row.get("author")},
          "no results yet"),
     example="elo history hex8 --limit 20", options=[RUN, LIMIT],
 )  # fmt: skip

@@ -193,3 +193,20 @@ async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
     await ok(api.post("/datasets/hex8_2p:a/import", {"source": model, "model": model}, **sent_by("developer")))
     await ok(api.post("/work/add", selfplay, **sent_by("submitter")))
     await ok(api.post("/loop/start", {"board_type": "hex8", "name": "a", "endless": True}, **sent_by("submitter")))
+
+
+async def test_the_gate_of_a_newly_trained_model_is_no_reserved_import(api):
+    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
+    game, model = {"board_type": "hex8", "num_players": 2}, "1" * 64
+    await ok(api.post("/work/add", {"work_type": "training", "config": game}))
+    work = (await ok(api.post("/work/claim", {"node_id": "own"})))["work"]
+    gate = {"work_type": "plan", "config": game | {"planner": "gauntlet", "candidate": model, "promote": True}}
+    report = {"work_id": work["work_id"], "token": work["lease"]["token"], "result": {"model": model}, "then": gate}
+    await ok(api.post("/work/complete", report))
+    assert (await entries(api))[0]["effects"] == ["train"]
+
+
+async def test_a_recorded_result_names_its_author(api):
+    result = {"board_type": "hex8", "candidate": "1" * 64, "opponent": "random", "wins": 9, "losses": 1}
+    await ok(api.post("/elo/result", result, **sent_by("submitter")))
+    assert [row["author"] for row in (await ok(api.get("/elo/history")))["items"]] == ["submitter:s"]

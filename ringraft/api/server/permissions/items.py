@@ -36,8 +36,8 @@ class Act(NamedTuple):
     """What it applies to, for the audit log."""
 
 
-def acts_of_item(tables: Tables, new: NewItem) -> Iterator[Act]:
-    """Yield the effects of adding an item, beyond those of any item."""
+def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> Iterator[Act]:
+    """Yield the effects of adding an item, beyond those of any item. ``trained`` is the model that it follows."""
     if new.work_type not in TELLING_TYPES:
         return
     config = unpacked_map(new.config)
@@ -52,7 +52,7 @@ def acts_of_item(tables: Tables, new: NewItem) -> Iterator[Act]:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
     if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
         yield from acts_of_safeguards(tables, config)
-    yield from acts_of_models(tables, config)
+    yield from acts_of_models(tables, config, trained)
 
 
 def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[Act]:
@@ -63,14 +63,14 @@ def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[
         yield Act(effects.ARM_ROLLBACK)
 
 
-def acts_of_models(tables: Tables, config: Mapping[str, Any]) -> Iterator[Act]:
+def acts_of_models(tables: Tables, config: Mapping[str, Any], trained: bytes | None = None) -> Iterator[Act]:
     """Where imports are reserved, an uploaded file must not reach workers as the model of an item either."""
     if not tables.limits.reserves_model_imports:
         return
     named = _hashes({name: value for name, value in config.items() if name not in NOT_MODELS})
-    for model in dict.fromkeys(named):
-        if not _is_of_a_run(tables, bytes.fromhex(model)):
-            yield Act(effects.IMPORT_RESERVED_MODEL, f"the model {model}")
+    for model in map(bytes.fromhex, dict.fromkeys(named)):
+        if model != trained and not _is_of_a_run(tables, model):
+            yield Act(effects.IMPORT_RESERVED_MODEL, f"the model {model.hex()}")
 
 
 def shown_settings(config: Mapping[str, Any]) -> str:

@@ -18,7 +18,7 @@ from ringraft.auth import effects
 from ringraft.auth.effects import Effect
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.lock import FLEET_LOCK
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes
@@ -26,6 +26,7 @@ from ringraft.state.training.datasets import joined, key_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.state.training.decide.promotion import PLAN_TYPE, promotion_of
+from ringraft.state.training.results import trained_model
 from ringraft.training.history.loops import best_of, settings_of
 
 Row = Effect | Callable[[Tables, Any], Iterable[Act]]
@@ -42,10 +43,10 @@ def _add_batch(tables: Tables, op: ops.AddBatch) -> list[Act]:
     return [_ADDS_WORK, *_of_items(tables, op.items)]
 
 
-def _of_items(tables: Tables, items: Iterable[NewItem]) -> Iterator[Act]:
+def _of_items(tables: Tables, items: Iterable[NewItem], trained: bytes | None = None) -> Iterator[Act]:
     for new in items:
         if new.work_type in TELLING_TYPES:
-            for act in acts_of_item(tables, new):
+            for act in acts_of_item(tables, new, trained):
                 yield Act(act.effect, f"{new.work_id}: {act.detail}") if new.work_id and act.detail else act
 
 
@@ -58,7 +59,8 @@ def _complete(tables: Tables, op: ops.Complete | ops.CompleteBatch) -> list[Act]
     acts = [_REPORTS]
     for report in op.items if isinstance(op, ops.CompleteBatch) else (op,):
         if report.spawn or report.then is not None:
-            acts += _of_items(tables, report.spawn if report.then is None else (*report.spawn, report.then))
+            follow_ups = report.spawn if report.then is None else (*report.spawn, report.then)
+            acts += _of_items(tables, follow_ups, trained_model(unpacked(report.result), unpacked(report.artifacts)))
         if report.result is not None and b"promote" in report.result:
             acts += _of_result(tables, report.work_id, report.result)
     return acts
