@@ -38,8 +38,13 @@ CARRIED: Final = {
 }
 """The files that the wheel carries inside the package, with their places in a checkout."""
 INSTALLER_FILES: Final = (
-    "base/credentials.py", "release/stub.py", "fleet/onhost/prefix.py", "fleet/onhost/packages.py", "fleet/bare/*.py",
-)  # fmt: skip
+    "base/credentials.py",
+    "base/providers.py",
+    "release/stub.py",
+    "fleet/onhost/prefix.py",
+    "fleet/onhost/packages.py",
+    "fleet/bare/*.py",
+)
 INSTALLER_MAIN: Final = """\
 import sys
 

@@ -70,6 +70,13 @@ def test_each_host_or_node_has_a_data_directory_and_other_flags_reach_the_worker
     assert arguments == ["--data-dir", data_dir, *others]
 
 
+def test_the_installer_has_every_module_that_it_imports(tmp_path):
+    (tmp_path / "installer.pyz").write_bytes(archives.installer())
+    program = "import sys; sys.path.insert(0, 'installer.pyz'); import ringraft.fleet.bare.main"
+    done = subprocess.run([sys.executable, "-IS", "-c", program], cwd=tmp_path, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_the_release_has_the_packages_files_and_nothing_else():
     release = archives.describe()
     with tarfile.open(fileobj=io.BytesIO(release.package)) as archive:
