@@ -11,6 +11,7 @@ from tests.api.finishing import finish, ok
 from tests.api.training import test_safeguards
 from tests.api.training.experiments import HEX, A
 from tests.api.training.test_rollback import KEY
+from tests.breadth import by_tier
 from tests.dashboard.browser import browser, needs_chromium
 from tests.dashboard.test_dashboard import TOO_WIDE, sign_in
 
@@ -35,12 +36,13 @@ async def boxes(page, selector):
 
 
 async def each_look(page, path):
-    """Show the page in each colour scheme and width, check that it fits, and save a screenshot."""
+    """Show the page in each colour scheme and width, check that it fits, and with --long save a screenshot."""
     for scheme, width in LOOKS:
         await page.width(width)
         await page.scheme(scheme)
         await page.until(f"document.documentElement.dataset.theme === '{scheme}' && {TOO_WIDE}.length === 0")
-        await page.screenshot(path.with_name(f"{path.name}-{scheme}-{width}.png"))
+        if by_tier(False, long=True):
+            await page.screenshot(path.with_name(f"{path.name}-{scheme}-{width}.png"))
         yield width
     assert await page.unlabelled_controls() == []
 
@@ -122,3 +124,6 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
         assert "Against Generation" in (text := await page.text(card)) and not re.search("[0-9a-f]{64}", text)
         async for _ in each_look(page, tmp_path / path.partition("/")[0]):
             assert await boxes(page, f"{card} .track .green") == []
+    cleared = json.dumps({"id": check, "state": "done", "decision": "not_better", "passed": False})
+    shown = await page.evaluate(f"import('/web/plans.js').then(module => module.planBadge({cleared}))")
+    assert (shown["children"], shown["props"]["class"]) == (["No collapse"], "badge green")
