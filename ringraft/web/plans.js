@@ -145,7 +145,7 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
       [isCheck(id) ? `Against ${nameOf(candidate)}` : "Opponent", (one) => nameOf(one.opponent)],
       ["Decision", (one) => decisionBadge(id, one.decision)],
       ["LLR", (one) => hundredths(one.llr), "number wide"],
-      ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide"],
+      ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide test-gauge"],
       ["Elo", elo, "number"],
       ["W / D / L", results, "number wide"],
       ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],

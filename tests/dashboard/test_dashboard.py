@@ -558,7 +558,7 @@ async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, clu
     report = {
         "id": "l", "state": "done", "board_type": "hex5", "num_players": 2, "config": "hex5_2p", "history": history,
         "generation": 1, "generations": 1, "first_generation": 2, "games": 4, "busy_s": {"selfplay": 14},
-        "final": {"wins": 3, "draws": 0, "losses": 1, "score": {"value": 0.75}},
+        "final": {"wins": 3, "draws": 0, "losses": 1, "scaled_score": 0.75},
     }  # fmt: skip
     await sign_in(page, cluster.nodes["n1"].url, "")
     await page.evaluate(
