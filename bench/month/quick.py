@@ -1,0 +1,99 @@
+"""A month whose self-play, trainings and gates do not go through the queue, which takes most of a full month's time.
+
+Each generation is written to the state, and the planner's games are played at once. So nothing hangs. All that follows
+from the ratings is as in a full month.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import msgpack
+
+from bench.month.leader import NOTIFY
+from bench.month.month import WORKERS, Month
+from ringraft.state import commands as ops
+from ringraft.state.model import Purpose, Rejected
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decision import EntryContext
+from ringraft.state.records import ACTIVE, GenerationRecord, LineageRecord
+from ringraft.state.training import generations
+from ringraft.state.training.decide.promotion import promote_in
+from ringraft.training.controller import inputs
+from ringraft.training.history.loops import best_of, settings_of
+from ringraft.training.plan_item import CLUSTER_FIELD
+from ringraft.training.planners import gauntlet
+from ringraft.training.planners.steps import FinishedItem
+
+
+class QuickMonth(Month):
+    def run_until(self, is_reached: Callable[[], bool]) -> None:
+        leader = self.leader
+        while not is_reached() and leader.loop.state == ACTIVE:
+            leader.now_ms += self.generation_ms
+            self._judge(self._train())
+            if self._read_if_due():
+                self._play_checks()
+                self._notify()
+
+    def _train(self) -> str:
+        leader, tables, key = self.leader, self.leader.tables, self.leader.loop.key
+        parent = generations.generation(tables, key, generations.head(tables, key))
+        loss_elo = self.loss_elo(settings_of(leader.loop).get("params", {}))
+        model = bytes.fromhex(self.truth.train(None if parent is None else parent.model.hex(), loss_elo))
+        ancestry, number = generations.ancestry_of(tables, key), leader.newest + 1
+        generation = GenerationRecord(key, number, model, leader.wall_ms, has_state=True, state=(model,))
+        leader.write(
+            {
+                ("generation", (key, number)): replace(generation, parent=0 if parent is None else parent.number),
+                ("ancestry", key): replace(
+                    ancestry, newest=number, states=number, kept=(*ancestry.kept, (number, number))
+                ),
+                ("lineage", key): LineageRecord(key, (model,), (), leader.wall_ms),
+            }
+        )
+        return model.hex()
+
+    def _judge(self, model: str) -> None:
+        """Run a model's gate, and the rating games that follow it."""
+        leader, tables, loop = self.leader, self.leader.tables, self.leader.loop
+        assert loop.order is not None
+        facts = inputs.read_models(tables, loop.key) | {"gate": leader.game.gate}
+        facts["strength"] = inputs.read_strength(tables, loop)
+        known = {"promoted": best_of(tables, loop.key), CLUSTER_FIELD: facts}
+        config = unpacked_map(loop.order.gate) | {"candidate": model, "played": loop.order.train.games}
+        step = gauntlet.plan(f"g{leader.newest}", config | known, {})
+        while step.then is not None:
+            done = {item["work_id"]: self._finish(item, Purpose.GATE) for item in step.spawn}
+            step = gauntlet.plan(step.then["work_id"], step.then["config"] | known, done)
+        if "promote" in step.result:
+            at = EntryContext(tables.index, leader.now_ms, leader.wall_ms, tables.epoch)
+            promotion = promote_in(tables, loop.key, bytes.fromhex(model), "", at)
+            assert not isinstance(promotion, Rejected)
+            leader.write(promotion.records)
+        for item in step.spawn:
+            self._finish(item, Purpose.RATING)
+
+    def _finish(self, item: Mapping[str, Any], purpose: Purpose) -> FinishedItem:
+        result = self._play_match(item["config"])
+        self.leader.rate({**item, "state": "COMPLETED", "result": result, "origin": {"purpose": purpose}})
+        return FinishedItem("COMPLETED", result, config=item["config"])
+
+    def _play_checks(self) -> None:
+        """These matches are the controller's, so they go through the queue."""
+        leader = self.leader
+        while (granted := leader.do(ops.Claim(WORKERS[0], ("evaluation",), 1, None, None)))["claimed"]:
+            [work_id], [token] = granted["claimed"], granted["tokens"]
+            result = self._play_match(unpacked_map(leader.tables.items[work_id].spec.new.config))
+            leader.do(ops.Complete(work_id, token, msgpack.packb(result)))
+            leader.rate(leader.machine.item(work_id))
+            leader.control()
+
+    def _notify(self) -> None:
+        """Look twice, so that a problem can have lasted, or have been gone for long enough to be told again."""
+        leader = self.leader
+        leader.notify()
+        leader.now_ms += round(1000 * NOTIFY.clear_s)
+        leader.notify()
