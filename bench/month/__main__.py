@@ -81,10 +81,10 @@ def summary(months: Sequence[Played]) -> dict[str, Any]:
 
 
 def keeps_promises(found: Mapping[str, Any]) -> bool:
-    """Whether a few months show no false alarm and miss no fault. Scatter may hide a fall's first models."""
+    """Whether a few months show no false alarm, and catch each kind of fault. Scatter may hide a single fall."""
     counts = (count for name, count in found["faults"].items() if name not in faults.EARLY_FINDS)
     is_quiet = found["left_alone"] == found["months"] and found["most_messages"] <= MESSAGES_MAX
-    return is_quiet and all(count["caught"] == count["planted"] for count in counts)
+    return is_quiet and all(2 * count["caught"] > count["planted"] for count in counts)
 
 
 def text_of(found: Mapping[str, Any]) -> str:

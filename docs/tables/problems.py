@@ -88,11 +88,13 @@ KINDS = {
         "worker_outlier": "A worker's [results differ](../ratings.md#a-worker-whose-results-differ) from the others'.",
         "workers_disagree": "The results of two workers differ, and no third has played the same matches.",
         "abandoned_best": "A rollback has abandoned the best model, so its games may be excluded.",
-        "models_collapsed": "A model has [collapsed](../safeguards.md#how-a-collapse-is-found), or "
-        f"{strength.COLLAPSED_MIN} in a row scored at most {strength.COLLAPSED_SCORE_MAX:.0%} in their gates.",
+        "models_collapsed": "The run has [collapsed](../safeguards.md#how-a-collapse-is-found), or "
+        f"{strength.COLLAPSED_MIN} models in a row scored at most {strength.COLLAPSED_SCORE_MAX:.0%} in their gates "
+        "and no check can decide.",
         "rolled_back": "A loop [went back by itself](../safeguards.md#going-back).",
         "gate_rejects": f"The gate has rejected {strength.REJECTIONS_MIN} or more models in a row.",
-        "not_improving": 'The [verdict](../ratings.md#the-verdict) is "Not lately", or "No" after the first models.',
+        "not_improving": "The run has [a plateau](../safeguards.md#how-a-plateau-is-found), or its "
+        '[verdict](../ratings.md#the-verdict) is "No" after the first models.',
     },
 }
 TABLES = [
