@@ -27,8 +27,8 @@ EPOCHS: Final = 10
 SAFEGUARDS: Final[Mapping[str, Field]] = {
     "on_collapse": Field(
         Choice(("warn", "pause", "rollback")),
-        "What the loop does when a model falls far below its strongest ancestor. By default it only warns. "
-        "`rollback` goes back to that one with its settings and code, and pauses at the next fall.",
+        "What the loop does when its models fall far below their peak. By default it only warns. `rollback` goes back "
+        "to the strongest with its settings and code, and pauses if they fall again before passing it.",
     ),
     "on_plateau": Field(
         Choice(("warn", "pause")), "What the loop does when its models stop improving. By default it only warns."

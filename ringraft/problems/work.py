@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -17,7 +18,8 @@ from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, Sha
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.loops import campaign_id, live_items, why_delayed
+from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
+from ringraft.state.training.runs import SELFPLAY
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 from ringraft.training.history.loops import run_or_id
@@ -174,8 +176,19 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
 
 
 def _will_be_cured(tables: Tables, item: Item, log_ms: int) -> bool:
-    ends_soon = not item.has_exited and hangs.timeout_ms(tables, item, item.holders()[0]) < ENDS_SOON_MS
-    return ends_soon or hangs.has_healthy_copy(tables, item, log_ms)
+    timeout_ms = math.inf if item.has_exited else hangs.timeout_ms(tables, item, item.holders()[0])
+    if timeout_ms < ENDS_SOON_MS or hangs.has_healthy_copy(tables, item, log_ms):
+        return True
+    return timeout_ms < math.inf and _holds_nothing_up(tables, item, log_ms)
+
+
+def _holds_nothing_up(tables: Tables, item: Item, log_ms: int) -> bool:
+    """Whether the item is self-play of a loop that has other work running."""
+    loop = loop_of(tables, item)
+    if loop is None or item.spec.new.work_type != SELFPLAY:
+        return False
+    running = [other for other in live_items(tables, loop.loop_id) if other.is_leased]
+    return len(running) > len(list(hangs.hung_among(tables, running, log_ms)))
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

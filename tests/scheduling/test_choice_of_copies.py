@@ -87,6 +87,16 @@ def test_an_item_with_one_attempt_is_a_problem_but_never_runs_twice():
     assert not leader.done(ops.Claim("b", None, 1, None, None, copies=(lease,)))["claimed"]
 
 
+def test_hung_games_with_a_distant_timeout_are_told_only_while_their_loop_stands_still():
+    leader = measured(9, {"max_attempts": 1}, a=100)
+    leader.start("a")
+    leader.advance(600)
+    [alone] = hung_items(leader.tables, leader.log_ms)
+    leader.start("a")
+    [beside_work] = hung_items(leader.tables, leader.log_ms)
+    assert alone.notice is not None and beside_work.notice is None
+
+
 def test_a_campaigns_item_is_a_problem_but_gets_no_copy():
     leader = Leader()
     create(leader, item_units=GAMES, target=2 * GAMES)
