@@ -8,7 +8,7 @@ params:
 
 match:
   command: [sh, python.sh, match.py, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
-            --nodes, "{params.nodes}", --pgn, "{out}/games.pgn"]
+            --first-game, "{first_game}", --nodes, "{params.nodes}", --pgn, "{out}/games.pgn"]
 
 # The first agent has the fixed rating that the other ratings are relative to.
 agents: [stockfish-skill0, stockfish-skill20]

@@ -42,11 +42,12 @@ def has_loose_piece(board: chess.Board) -> bool:
     return False
 
 
-def random_opening(rng: random.Random) -> chess.Board:
-    """Return a line of the book followed by random moves, after which neither side has lost or left material."""
+def opening_of(pair: int, seed: int) -> chess.Board:
+    """Return the opening of a pair of games: the book's next line, and random moves that lose or leave no material."""
+    rng = random.Random(f"{seed} {pair}")
     while True:
         board = chess.Board()
-        for move in rng.choice(BOOK).split():
+        for move in BOOK[pair % len(BOOK)].split():
             board.push_san(move)
         for _ in range(RANDOM_PLIES):
             quiet = [move for move in board.legal_moves if not board.is_capture(move) and not board.gives_check(move)]
@@ -80,20 +81,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs=2, metavar="ENGINE", help="a name in engines.json")
     parser.add_argument("--games", type=int, default=2)
+    parser.add_argument("--first-game", type=int, default=0, help="the number of the first game in its match")
     parser.add_argument("--nodes", type=int, default=2000)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--pgn", required=True, help="where the games are written")
     args = parser.parse_args()
 
-    rng = random.Random(args.seed)
-    openings = [random_opening(rng) for _ in range((args.games + 1) // 2)]
     counts, played = {"wins": 0, "draws": 0, "losses": 0}, set()
     records = []
     with start(args.names[0]) as first, start(args.names[1]) as second, open(args.pgn, "w") as pgn:
-        for number in range(args.games):
+        for number in range(args.first_game, args.first_game + args.games):
             # Each opening is played twice, with the colours swapped.
             colour, order = (chess.WHITE, 1) if number % 2 == 0 else (chess.BLACK, -1)
-            board = play(*[first, second][::order], openings[number // 2], args.nodes)
+            board = play(*[first, second][::order], opening_of(number // 2, args.seed), args.nodes)
             played.add((colour, *board.move_stack))
             outcome = board.outcome(claim_draw=True)
             winner = outcome.winner if outcome else None
@@ -104,7 +104,7 @@ def main() -> None:
             record.headers.update(Round=str(number + 1), White=white, Black=black, Result=result)
             print(record, end="\n\n", file=pgn)
             records.append(record)
-            print(f"game {number + 1} of {args.games}: {white} against {black}, {result} after {board.ply()} plies")
+            print(f"game {len(records)} of {args.games}: {white} against {black}, {result} after {board.ply()} plies")
     lines = [json.dumps(for_viewer(record)) + "\n" for record in records[:VIEWER_GAMES]]
     Path(args.pgn).with_name("games.viewer.jsonl").write_text("".join(lines))
     print(json.dumps(counts | {"distinct": len(played)}))

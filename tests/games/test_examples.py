@@ -83,8 +83,14 @@ def test_deterministic_chess_engines_play_distinct_games_from_both_sides(tmp_pat
 
 def test_chess_openings_do_not_repeat_across_items():
     need_module("chess")
-    code = "import match, random; print(len({match.random_opening(random.Random(n)).epd() for n in range(200)}))"
+    code = "import match; print(len({match.opening_of(n, n // 10).epd() for n in range(200)}))"
     assert int(output_of("uci", "-c", code)) >= 198
+
+
+def test_chess_items_take_the_lines_of_the_book_in_turn():
+    need_module("chess")
+    code = "import match; print(len({(*match.opening_of(n, n // 5).move_stack[:6],) for n in range(12)}))"
+    assert int(output_of("uci", "-c", code)) == 12
 
 
 def test_deterministic_connect_four_players_play_distinct_games():
