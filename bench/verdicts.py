@@ -17,7 +17,7 @@ import statistics
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import cycle, islice, product
 from typing import Any, Final
 
 from rich.console import Console
@@ -31,7 +31,7 @@ from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.fit import rate_pool
 from ringraft.training.ratings.pool import Pool
-from ringraft.training.ratings.statistics import ELO_SCALE, expected_score
+from ringraft.training.ratings.statistics import ELO_SCALE, elo_of, expected_score
 from ringraft.training.ratings.verdict import Verdict, verdict
 from ringraft.training.stages.results import result_of
 
@@ -61,15 +61,28 @@ class Table:
     alternates: bool = False
     """The wrong seating, in which the candidate has every other seat."""
 
-    def play(self, rng: random.Random, lead: float, number: int) -> float | None:
-        """Return the candidate's share of the first place, or None for a void game."""
+    def play(self, rng: random.Random, lead: float, games: int) -> list[float | None]:
+        """Return the candidate's share of each game's first place, or None for a void game."""
+        seatings = [self._seating(lead, number) for number in range(self.players)]
+        places: list[float | None] = []
+        for own, weights in islice(cycle(seatings[:2] if self.alternates else seatings), games):
+            winners = set(rng.choices(range(self.players), weights, k=2 if rng.random() < TIE_CHANCE else 1))
+            share = len(winners.intersection(own)) / len(winners)
+            is_void = rng.random() < self.void + (0 if share else self.void_losses)
+            places.append(None if is_void else share)
+        return places
+
+    def measured(self, lead: float) -> float:
+        """Return the Elo that an endless, fairly seated match would show. Unequal seats make it less than ``lead``."""
+        seatings = (Table(self.players)._seating(lead, seat) for seat in range(self.players))
+        return elo_of(statistics.fmean(weights[own] / sum(weights) for [own], weights in seatings), self.players)
+
+    def _seating(self, lead: float, number: int) -> tuple[Sequence[int], list[float]]:
+        """Return the candidate's seats in a game, and the odds of each seat."""
         seats = range(self.players)
-        own = seats[number % 2 :: 2] if self.alternates else [number % self.players]
+        own = seats[number % 2 :: 2] if self.alternates else [number]
         elos = [lead * (seat in own) - FIRST_SEAT_ELO * seat / (self.players - 1) for seat in seats]
-        weights = [10 ** (elo / ELO_SCALE) for elo in elos]
-        winners = set(rng.choices(seats, weights, k=2 if rng.random() < TIE_CHANCE else 1))
-        share = len(winners.intersection(own)) / len(winners)
-        return None if rng.random() < self.void + (0 if share else self.void_losses) else share
+        return own, [10 ** (elo / ELO_SCALE) for elo in elos]
 
 
 TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
@@ -139,6 +152,10 @@ class Run:
     def lead(self, model: str, opponent: str) -> float:
         return self.strength[model] - self.strength[opponent]
 
+    def true_elo(self, model: str, other: str) -> float:
+        difference = self.strength[model] - self.strength[other]
+        return difference if self.case.table is None else self.case.table.measured(difference)
+
     def _follow(self, plan: Mapping[str, Any] | None) -> Iterator[Mapping[str, Any]]:
         """Run a plan's steps. Yield each one's result when its items have finished."""
         done: dict[str, FinishedItem] = {}
@@ -185,8 +202,7 @@ class Run:
         players = config["candidate"], config["opponent"]
         rng = random.Random(f"{self.seed} {config.get('seed', work_id)} {config['first_game']} {players}")
         if (table := self.case.table) is not None:
-            places = [table.play(rng, self.lead(*players), number) for number in range(config["num_games"])]
-            return count_places(places, table.players)
+            return count_places(table.play(rng, self.lead(*players), config["num_games"]), table.players)
         score = expected_score(self.lead(*players))
         draw = 2 * self.case.draws * min(score, 1 - score)
         outcomes = rng.choices("wdl", (score - draw / 2, draw, 1 - score - draw / 2), k=config["num_games"])
@@ -198,6 +214,8 @@ class Outcome:
     """What a user saw of one run, against the truth. A field is None where the run gave no such figure."""
 
     holds_rating: bool | None
+    holds_strength: bool | None
+    """The same for the strength in equal seats, which no match at a table can measure."""
     holds_gain: bool | None
     margin: float | None
     first_yes: int | None
@@ -216,10 +234,11 @@ def simulate(case: Case, seed: int) -> Outcome:
             ratings = rate_pool(run.pool, {ANCHOR: ANCHOR_ELO})
             shown: Verdict = verdict(ratings, run.models[:generation], run.best)
             first_yes = first_yes or (generation if shown.state == "gaining" else None)
-            was_uneven |= ratings.uneven is not None
+            was_uneven |= ratings.uneven_score is not None
     row, gain = ratings.of(run.best) if run.best else None, shown.gain
-    true_gain = run.strength[shown.model] - run.strength[shown.first] if shown.model and shown.first else 0.0
+    true_gain = run.true_elo(shown.model, shown.first) if shown.model and shown.first else 0.0
     return Outcome(
+        None if row is None else abs(row.elo - ANCHOR_ELO - run.true_elo(row.model, ANCHOR)) <= row.error,
         None if row is None else abs(row.elo - run.strength[row.model]) <= row.error,
         None if gain is None else gain.low <= true_gain <= gain.high,
         None if gain is None else (gain.high - gain.low) / 2,
@@ -240,6 +259,7 @@ def summary(outcomes: Sequence[Outcome]) -> dict[str, float | None]:
     margins = [each.margin for each in outcomes if each.margin is not None]
     return {
         "rating_held": percent([each.holds_rating for each in outcomes]),
+        "strength_held": percent([each.holds_strength for each in outcomes]),
         "gain_held": percent([each.holds_gain for each in outcomes]),
         "margin": round(statistics.median(margins)) if margins else None,
         "yes_ever": percent([each.first_yes is not None for each in outcomes]),
