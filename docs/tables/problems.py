@@ -93,6 +93,10 @@ KINDS = {
         "and no check can decide.",
         "rolled_back": "A loop [went back by itself](../safeguards.md#going-back).",
         "gate_rejects": f"The gate has rejected {strength.REJECTIONS_MIN} or more models in a row.",
+        "gate_draws": "The gate rejects models because most of its games are [draws](../ratings.md#draws).",
+        "gate_undecided": "Gates stay undecided because of [void games](../ratings.md#void-games).",
+        "void_games": "A worker's matches have far more void games than the other workers'.",
+        "match_uneven": "Models do not [score evenly against themselves](../ratings.md#seats).",
         "not_improving": "The run has [a plateau](../safeguards.md#how-a-plateau-is-found), or its "
         '[verdict](../ratings.md#the-verdict) is "No" after the first models.',
     },

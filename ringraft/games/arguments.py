@@ -122,7 +122,7 @@ _OWN_FIELDS: Final = {
         ),
     },
     "evaluation": {
-        "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
+        "num_games": Field(Integer(1, GAMES_MAX), "games to play; the candidate has each seat in turn"),
         "first_game": Field(
             Integer(0, INTEGER_MAX), "index of this item's first game, if a match is split over several items"
         ),

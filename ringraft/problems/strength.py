@@ -8,6 +8,8 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
 
+from ringraft.games.description import players_of
+from ringraft.problems.matches import gate_problem, last_rejected
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.problems.training import ENDED_SHOWN_MS, Training, trainings
 from ringraft.responses.ratings import Verdict
@@ -19,6 +21,7 @@ from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
 from ringraft.training.ratings.decline import FLAT_ELO, RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
+from ringraft.training.ratings.statistics import between_two
 from ringraft.training.ratings.verdict import State
 
 RATINGS_EVERY_S: Final = 10.0
@@ -63,13 +66,13 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return training.problem(
             "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
         )
-    rejected = _last_rejected(tables, loop)
-    collapsed = _far_weaker(rejected)
+    rejected = last_rejected(tables, loop)
+    collapsed = _far_weaker(loop, rejected)
     if len(collapsed) >= COLLAPSED_MIN and _lacks_check(tables, key) and not _is_being_handled(training):
         cause = f"every model since generation {collapsed[-1].get('number', 0)} "
         cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
         return _collapse(training, loop, cause, _best_generation(tables, key))
-    if not training.is_running:
+    if not training.is_running or gate_problem(training) is not None:
         return None
     return _plateau_of_loop(training, loop) or _rejections(training, len(rejected))
 
@@ -96,7 +99,7 @@ def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
     advised = 0
     if (fall := protection.fall_of(tables, loop.key)) is not None:
         advised, _ = _last_good(tables, loop, fall.strongest)
-    elif len(_far_weaker(_last_rejected(tables, loop))) >= COLLAPSED_MIN:
+    elif len(_far_weaker(loop, last_rejected(tables, loop))) >= COLLAPSED_MIN:
         advised, _ = _last_good(tables, loop, _best_generation(tables, loop.key))
     generation = generations.generation(tables, loop.key, advised)
     if generation is not None and protection.can_go_back_to(tables, generation):
@@ -108,17 +111,10 @@ def _best_generation(tables: Tables, key: str) -> int:
     return generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
 
 
-def _far_weaker(rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    scored = (one for one in rejected if one.get("score") is not None)
-    return list(takewhile(lambda one: one["score"] <= COLLAPSED_SCORE_MAX, scored))
-
-
-def _last_rejected(tables: Tables, loop: LoopRecord) -> list[dict[str, Any]]:
-    """Return the entries of a loop's history since its last promotion or rollback, newest first."""
-    since = max((one.newest for one in generations.ancestry_of(tables, loop.key).rollbacks), default=-1)
-    history = unpacked_map(loop.report).get("history", ())
-    judged = (one for one in reversed(history) if one.get("number", 0) > since and one.get("promoted") is not None)
-    return list(takewhile(lambda one: not one["promoted"], judged))
+def _far_weaker(loop: LoopRecord, rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    scored = (one for one in rejected if one.get("score") is not None and not one.get("is_undecided"))
+    players = players_of(loop.class_key)
+    return list(takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored))
 
 
 def _fall_text(fall: Check) -> str:

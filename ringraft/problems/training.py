@@ -73,7 +73,7 @@ class Training:
         cause = f"{self.key} {title}: {cause}"
         return Problem(kind, self.key, severity, cause, fix, page_of("training", self.key), since_ms, notice)
 
-    def setting(self, name: str, value: int) -> str:
+    def setting(self, name: str, value: int | str) -> str:
         """How to change a setting, given by its name in a loop."""
         if self.loop is None:
             return f"create the training campaign anew with {CAMPAIGN_FLAGS[name]} {value}; see ringraft campaign list"

@@ -38,6 +38,7 @@ from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
+from tests.problems import test_matches
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -332,6 +333,28 @@ async def pools(run):
             [*pool_status.conditions(tables, tables.wall_ms + 3_600_000), *pool_status.outdated(tables, record)]
         )
     yield problems([pool_status.other_account(record, [rented], "n1")])
+
+
+@example("gate_draws")
+async def draws(run):
+    await test_matches.drawn(run)
+    yield listed(run, "gate_draws")
+
+
+@example("gate_undecided")
+async def undecided_gates(run):
+    await test_matches.unfinished(run)
+    yield listed(run, "gate_undecided")
+
+
+@example("match_uneven")
+async def uneven_matches(run):
+    yield await (await test_matches.uneven(run)).of_results()
+
+
+@example("void_games")
+async def void_games(run):
+    yield await (await test_matches.with_a_void_worker(run)).of_results()
 
 
 def command_of(problem):

@@ -21,6 +21,7 @@ from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
 from ringraft.problems.lineage import of_lineages
+from ringraft.problems.matches import of_gates, of_results
 from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
@@ -98,6 +99,7 @@ def include_sources(service: Service) -> None:
         pools=lambda tables: of_pools(tables, pools.problems_and_waits(), node.settings.notify),
         training=of_training,
         strength=of_strength,
+        gates=of_gates,
         lineages=of_lineages,
         outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
         loops=lambda tables: of_loops(service, tables),
@@ -138,16 +140,18 @@ async def of_voters(service: Service) -> list[Problem]:
 
 
 def verdict_check(service: Service) -> Callable[[], Awaitable[None]]:
-    """The body of the background loop that lists the trainings which have stopped improving."""
+    """The body of the background loop that lists the trainings which have stopped improving, or cannot be rated."""
     node, results = service.node, service.node.results
     assert results is not None
     verdicts = Verdicts(node.archive, results)
     refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, verdicts), still_open)
+    refresh_matches = service.problems.polled(lambda: of_results(node.replica.machine.tables, verdicts, results))
 
     async def check() -> None:
         # The ratings go on being computed, and the last answer stands until the next check.
         with suppress(ArchiveBusy, TimeoutError):
             await refresh()
+            await refresh_matches()
 
     return check
 

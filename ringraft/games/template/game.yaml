@@ -28,6 +28,7 @@ train:
             --out, "{out}/model.json", "{files}"]
 
 # Prints {"wins": 3, "draws": 0, "losses": 1} for the candidate. A player is a model's path or one of the agents.
+# The candidate has each seat in turn, and the opponent all others. Count games without a result as "void": 1.
 # {seed} must change the games. An optional "distinct": 4 says how many differed, so that repeats are not counted.
 match:
   command: [python3, nim.py, match, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}"]

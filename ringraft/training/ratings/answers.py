@@ -31,7 +31,7 @@ def view(
     ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
     """
     sentences = _sentences(found, generations, best, in_gate, has_alarm=bool(alarm))
-    return {
+    answer: ratings.Verdict = {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
         "detail": " ".join([alarm, *sentences] if alarm else sentences),
@@ -42,6 +42,9 @@ def view(
         "since_generation": generations.get(found.since or ""),
         "newer_models": found.newer,
     }
+    if found.uneven_score is not None:
+        answer["uneven_score"] = round(found.uneven_score, 4)
+    return answer
 
 
 def _sentences(
@@ -49,6 +52,11 @@ def _sentences(
 ) -> list[str]:
     if found.model is None:
         return ["A rating needs a finished match." if generations else "No training has finished."]
+    if found.uneven_score is not None:
+        return [
+            f"No rating holds: models score {found.uneven_score:.2f} against themselves, where 0.5 is even.",
+            "A match must give the candidate one seat, each in turn, and the opponent all others.",
+        ]
     name = f"Generation {generations[found.model]}"
     rejected = max(0, found.newer - in_gate)
     newer = (

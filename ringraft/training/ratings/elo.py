@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, Tally, expected_score
+from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, expected_score
 
 BASE: Final = 1500.0
 """The mean rating of a group of agents that no game links to an anchor."""
@@ -69,14 +69,14 @@ class Ratings:
         first_seen: Mapping[str, int] | None = None,
         matches_of: Callable[[str], list[Match]] = lambda agent: [],
         void_elo: Mapping[str, float] | None = None,
-        uneven: Tally | None = None,
+        uneven_score: float | None = None,
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link.
 
         ``void_elo`` has how far the void rating games could move each agent, all in favour of the newer side.
         """
-        self.uneven = uneven
-        """The games of agents against themselves, if they show that matches favour a side. No rating holds then."""
+        self.uneven_score = uneven_score
+        """The score of agents against themselves, if it is clearly not the even 0.5. No rating holds then."""
         self._void_elo = void_elo or {}
         self.rows = sorted(rows, key=lambda row: (-row.elo, row.model))
         self.first_seen = first_seen or {}

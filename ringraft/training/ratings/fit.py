@@ -27,7 +27,7 @@ from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Match, Ra
 from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by, void_shift
 from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
-from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, is_uneven
+from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, between_two, is_uneven
 
 UNKNOWNS_MAX: Final = 2000
 """The most agents in one batch, whose matrices take 32 MB. Later ones are fitted with the earlier ones fixed."""
@@ -56,9 +56,11 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     """``cache`` has the batches of the last fit by the hash of their inputs, and is left with those of this one."""
     first_seen = pool.first_seen()
     agents = sorted(first_seen, key=lambda agent: agent not in anchors)
-    uneven = pool.against_itself if pool.config and is_uneven(pool.against_itself, pool.players) else None
+    uneven_score = None
+    if pool.config and is_uneven(pool.against_itself, pool.players):
+        uneven_score = between_two(pool.against_itself.score_among(pool.players), pool.players)
     if not agents:
-        return Ratings(uneven=uneven)
+        return Ratings(uneven_score=uneven_score)
     cache = {} if cache is None else cache
     scale = _Scale(agents, anchors, cache)
     contests = _Table.of(list(pool.contests()), scale.place)
@@ -92,7 +94,7 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     def matches_of(agent: str) -> list[Match]:
         return contests.matches_of(scale.place[agent], agents)
 
-    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven)
+    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score)
 
 
 class _Table(NamedTuple):

@@ -24,7 +24,7 @@ class State(StrEnum):
     TOO_EARLY = "too_early"
     """There are no two models to compare."""
     UNCONFIRMED = "unconfirmed"
-    """No rating games compare the best model with an older one."""
+    """No rating games compare the best model with an older one, or the matches are uneven."""
     UNCLEAR = "unclear"
     GAINING = "gaining"
     PLATEAU = "plateau"
@@ -47,6 +47,8 @@ class Verdict:
     """An older model that ``model`` seems to have fallen far below."""
     is_contradicted: bool = False
     """The games against old models and fixed agents do not show the gain."""
+    uneven_score: float | None = None
+    """As in ``Ratings``."""
 
 
 def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdict:
@@ -61,6 +63,8 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
     window = decline.recent_generations(len(rated))
     is_flat = decline.is_flat([row.elo for row in map(ratings.of, rated) if row is not None])
     newer = len(rated) - 1 - at
+    if ratings.uneven_score is not None:
+        return Verdict(State.UNCONFIRMED, rated[at], newer=newer, uneven_score=ratings.uneven_score)
     if at == 0:
         return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, rated[0], newer=newer)
     # A new best model has no rating games yet. Until it has, one of its recent predecessors stands in.
