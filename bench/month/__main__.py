@@ -104,7 +104,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS))
     parser.add_argument("--generations", type=int, nargs="+", choices=(300, 3000), default=[300, 3000])
     parser.add_argument("--months", type=int, help=f"of each example; by default {MONTHS}")
-    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--healthy", action="store_true", help="plant no faults")
     parser.add_argument("--read-always", action="store_true", help="fit the ratings after every match, which is slow")
     parser.add_argument("--check", action="store_true", help="play one short month of each kind and example")

@@ -82,14 +82,18 @@ class QuickMonth(Month):
         return FinishedItem("COMPLETED", result, config=item["config"])
 
     def _play_checks(self) -> None:
-        """These matches are the controller's, so they go through the queue."""
+        """These matches are the controller's, so they go through the queue. It wants a second worker for a rout."""
+        while sum(self._play_item(worker) for worker in WORKERS):
+            self.leader.control()
+
+    def _play_item(self, worker: str) -> bool:
         leader = self.leader
-        while (granted := leader.do(ops.Claim(WORKERS[0], ("evaluation",), 1, None, None)))["claimed"]:
-            [work_id], [token] = granted["claimed"], granted["tokens"]
+        granted = leader.do(ops.Claim(worker, ("evaluation",), 1, None, None))
+        for work_id, token in zip(granted["claimed"], granted["tokens"], strict=True):
             result = self._play_match(unpacked_map(leader.tables.items[work_id].spec.new.config))
             leader.do(ops.Complete(work_id, token, msgpack.packb(result)))
             leader.rate(leader.machine.item(work_id))
-            leader.control()
+        return bool(granted["claimed"])
 
     def _notify(self) -> None:
         """Look twice, so that a problem can have lasted, or have been gone for long enough to be told again."""
