@@ -12,6 +12,7 @@ from ringraft.auth.problems import Problem
 from ringraft.state.commands import ExcludeMatch
 from ringraft.state.model import Command
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.result_exclusions import RESULT_EXCLUSIONS_SINCE
 
 
 async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], item: str) -> list[str]:
@@ -23,11 +24,11 @@ async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], it
     variant, found = key.partition(SEPARATOR)[0], match_conditions.departure(tables, key, config)
     if found is None:
         return []
-    if found.is_certain:
+    if found.is_certain and tables.version >= RESULT_EXCLUSIONS_SINCE:
         try:
             await commit(call, Command(ExcludeMatch(variant, item, call.principal.name, found.text)))
         except Problem as problem:
-            if problem.code not in ("upgrading", "queue_full"):
+            if problem.code != "queue_full":
                 raise
         else:
             undo = f"to rate them anyway, run ringraft elo include {variant} --item {item}"
