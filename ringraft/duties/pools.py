@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ringraft.base.join_token import JoinTarget, JoinToken
+from ringraft.base.problem_kinds import Kind
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
@@ -615,16 +616,16 @@ class Pools(Duty):
             is_passing = poll.error.cause in (Cause.UNAVAILABLE, Cause.RATE_LIMIT)
             if not is_passing or now_ms - poll.failing_since_ms >= LASTING_MS:
                 detail = f"pool {name} cannot use {record.order.site} {self.text_of(poll.error)}"
-                yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show, is_passing)
+                yield PoolProblem(name, Kind.POOL_PROVIDER, bool(machines) or not is_passing, detail, show, is_passing)
         elif verdict is not None and verdict.code == "provider":
             # The verdict may still be that of a failed call, whose repeat has succeeded since the last round. A
             # machine of another account is told of by its own pool, and only after two lists.
             if why := self.unreachable(pool_of(record.order).spec.provider):
-                yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {why}", show)
+                yield PoolProblem(name, Kind.POOL_PROVIDER, True, f"pool {name} rents nothing: {why}", show)
         elif verdict is not None and verdict.code == "no_offer":
             if watch.vain_ms(now_ms) >= LASTING_MS:
                 detail = f"pool {name} is needed, but {verdict.detail}"
-                yield PoolProblem(name, "pool_no_offer", False, detail, verdict.fix)
+                yield PoolProblem(name, Kind.POOL_NO_OFFER, False, detail, verdict.fix)
         elif watch.failing_since_ms is not None and record.state == ACTIVE and watch.code in TRYING:
             needs_person = watch.refusal in lifecycle.NEEDS_PERSON
             if needs_person or now_ms - watch.failing_since_ms >= FAILING_MS:
@@ -632,7 +633,7 @@ class Pools(Duty):
         entries = (site.listings[-1].entry_of(one) for one in machines) if site.listings else ()
         if stuck := next((one for one in entries if one and one.is_stuck and one.phase is Phase.QUEUED), None):
             yield PoolProblem(
-                name, "pool_queue_stuck", True, f"a machine of pool {name} is stuck: {stuck.detail}", show
+                name, Kind.POOL_QUEUE_STUCK, True, f"a machine of pool {name} is stuck: {stuck.detail}", show
             )
 
 

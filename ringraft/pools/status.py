@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, cast
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.pools import accounts
 from ringraft.pools.document import dollars, pool_of
 from ringraft.pools.growth import Verdict
@@ -34,15 +35,21 @@ DELETION_MS: Final = 300_000
 DOWN_MS: Final = 120_000
 """A worker that has been down for this long is not just restarting, and its machine is a problem."""
 NAMES_MAX: Final = 3
-WAITING: Final = "pool_waiting"
+WAITING: Final = Kind.POOL_WAITING
 WAITS: Final = ("backing_off", "no_offer", "provider", "queued", "starting")
 """The verdicts that are listed with that code until they have lasted."""
-LASTING_WAITS: Final = ("pool_failing", "pool_no_offer", "pool_provider", "pool_other_account", "pool_queue_stuck")
+LASTING_WAITS: Final = (
+    Kind.POOL_FAILING,
+    Kind.POOL_NO_OFFER,
+    Kind.POOL_PROVIDER,
+    Kind.POOL_OTHER_ACCOUNT,
+    Kind.POOL_QUEUE_STUCK,
+)
 
 
 class PoolProblem(NamedTuple):
     pool: str
-    code: str
+    code: Kind
     is_urgent: bool
     detail: str
     fix: str
@@ -59,10 +66,10 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
             price = dollars(sum(one.price_micros for one in stuck) / MICROS)
             detail = f"pool {name} cannot confirm the end of {len(stuck)} of its machines, at {price} an hour"
             fix = f"delete {stuck[0].label} at {record.order.site}, or see ringraft pool show {name}"
-            yield PoolProblem(name, "pool_not_deleted", True, detail, fix)
+            yield PoolProblem(name, Kind.POOL_NOT_DELETED, True, detail, fix)
         if record.state == PAUSED and record.why:
             fix = f"when that is settled, run ringraft pool resume {name}"
-            yield PoolProblem(name, "pool_paused", True, f"pool {name} is paused: {record.why}", fix)
+            yield PoolProblem(name, Kind.POOL_PAUSED, True, f"pool {name} is paused: {record.why}", fix)
         if record.hold != MOVED and (down := [one for one in machines if _is_down(tables, one, wall_ms)]):
             yield _workers_down(record, down)
         budget, spend = record.order.budget_micros, spend_of(tables, record, wall_ms)
@@ -70,11 +77,11 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
             detail = f"pool {name} has spent {dollars(spend / MICROS)} of its budget of {dollars(budget / MICROS)}"
             fix = "raise budget in pool.yaml and add the pool again"
             if spend >= budget:
-                yield PoolProblem(name, "pool_budget_spent", True, detail, f"{fix}, or remove the pool")
+                yield PoolProblem(name, Kind.POOL_BUDGET_SPENT, True, detail, f"{fix}, or remove the pool")
             else:
                 rate = sum(one.price_micros for one in machines)
                 left = f", and the rest lasts {_about((budget - spend) / rate)}" if rate else ""
-                yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
+                yield PoolProblem(name, Kind.POOL_BUDGET_LOW, False, detail + left, fix)
 
 
 def _is_down(tables: Tables, machine: MachineRecord, wall_ms: int) -> bool:
@@ -92,7 +99,7 @@ def _workers_down(record: PoolRecord, machines: Sequence[MachineRecord]) -> Pool
         f"at the latest after boot_timeout_s ({pool_of(record.order).boot_timeout_ms / 1000:g} s)"
     )
     return PoolProblem(
-        record.name, "pool_worker_down", False, detail, fix, machines=tuple(one.node_id for one in machines)
+        record.name, Kind.POOL_WORKER_DOWN, False, detail, fix, machines=tuple(one.node_id for one in machines)
     )
 
 
@@ -102,7 +109,7 @@ def failing(tables: Tables, record: PoolRecord, *, needs_person: bool) -> PoolPr
     detail = f"pool {name} has got no working machine in {count} tries, and goes on trying: {record.error}"
     is_empty = not any(one.state == RUNNING for one in machines_of(tables, name))
     fix = f"to try again at once, run ringraft pool resume {name}"
-    return PoolProblem(name, "pool_failing", needs_person or is_empty, detail, fix)
+    return PoolProblem(name, Kind.POOL_FAILING, needs_person or is_empty, detail, fix)
 
 
 def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: str) -> PoolProblem:
@@ -115,7 +122,7 @@ def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: 
         f"{accounts.way_out(provider)}; or end the machines there whose label starts with {record.label_prefix}, "
         f"and add the pool anew after ringraft pool remove {name} --force"
     )
-    return PoolProblem(name, "pool_other_account", True, detail, fix)
+    return PoolProblem(name, Kind.POOL_OTHER_ACCOUNT, True, detail, fix)
 
 
 def credit_warnings(order: PoolOrder, credit: float | None) -> Iterator[str]:
@@ -137,7 +144,7 @@ def outdated(tables: Tables, record: PoolRecord) -> Iterator[PoolProblem]:
     if names := [one.node_id for one in machines_of(tables, record.name) if is_outdated(record, one)]:
         count = "1 machine runs" if len(names) == 1 else f"{len(names)} machines run"
         fix = f"to replace one once its items have ended, run ringraft node drain {names[0]}"
-        yield PoolProblem(record.name, "pool_outdated", False, f"{count} an older pool.yaml ({_listed(names)})", fix)
+        yield PoolProblem(record.name, Kind.POOL_OUTDATED, False, f"{count} an older pool.yaml ({_listed(names)})", fix)
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import ERROR, Notice, Problem, listed, then_check
 
 
@@ -19,4 +20,4 @@ def differing_states(leader: str, agrees: Mapping[str, bool], voter_count: int) 
         odd = f"the voter that differs from the majority, which may be {leader}"
     fix = f"stop {odd}, set its data directory aside for a bug report, and start it with an empty one"
     notice = Notice("voter_down", "The voters' states differ")
-    yield Problem("states_differ", "", ERROR, cause, then_check(fix), "cluster", notice=notice)
+    yield Problem(Kind.STATES_DIFFER, "", ERROR, cause, then_check(fix), "cluster", notice=notice)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
 from ringraft.state.tables import Tables
@@ -37,7 +38,7 @@ def missing_files(count: int, needed_as: Sequence[str], voters_down: Sequence[st
         files = "1 file is" if count == 1 else f"{count} files are"
         fix = f"start {', '.join(voters_down)}, which may have them; " if voters_down else ""
         cause = f"{files} missing{which} {', '.join(needed_as[:NAMES_SHOWN])}"
-        yield Problem("files_missing", "", ERROR, cause, f"{fix}see ringraft data check", PAGE)
+        yield Problem(Kind.FILES_MISSING, "", ERROR, cause, f"{fix}see ringraft data check", PAGE)
 
 
 def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
@@ -46,12 +47,12 @@ def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     if (paused := tables.paused.get(GAMES)) is not None and paused.why:
         cause, fix = f"self-play is paused: {paused.why}", f"it resumes by itself if you {FREE_SPACE}"
         notice = Notice("disk", "The disks of the voters are full", (*FORECAST_KEYS, "disks:full"))
-        yield Problem("disks_full", "", ERROR, cause, fix, PAGE, paused.since_wall_ms, notice)
+        yield Problem(Kind.DISKS_FULL, "", ERROR, cause, fix, PAGE, paused.since_wall_ms, notice)
     elif left_s < WARNING_S:
         severity, keys = (ERROR, FORECAST_KEYS) if left_s < URGENT_S else (WARNING, FORECAST_KEYS[:1])
         cause = f"the disk of {name} will be full in {_about(left_s)} at the present growth of its files"
         notice = Notice("disk", "A disk is filling up", keys, 0.0 if left_s < URGENT_S else FORECAST_LASTS_S)
-        yield Problem("disk_filling", name, severity, cause, FREE_SPACE, PAGE, notice=notice)
+        yield Problem(Kind.DISK_FILLING, name, severity, cause, FREE_SPACE, PAGE, notice=notice)
 
 
 def short_disks(tables: Tables, status: Status) -> Iterator[Problem]:
@@ -62,7 +63,7 @@ def short_disks(tables: Tables, status: Status) -> Iterator[Problem]:
             fix, after_s = (FREE_SPACE, 0.0) if is_voter else (f"free space there; {SEE_STATUS}", WORKER_DISK_S)
             notice = Notice("disk", f"The disk of {name} is nearly full", (f"disk:{name.lower()}",), after_s)
             cause = f"{name} has {node['room_bytes'] >> 20:,} MiB left for files"
-            yield Problem("disk_short", name, WARNING, cause, fix, PAGE, notice=notice)
+            yield Problem(Kind.DISK_SHORT, name, WARNING, cause, fix, PAGE, notice=notice)
 
 
 def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
@@ -70,10 +71,10 @@ def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
     limit = f"the leader tracks at most {status['files_max']}"
     if untracked:
         cause = f"{untracked} or more files are neither copied nor expired: {limit}"
-        yield Problem("too_many_files", "", ERROR, cause, FEWER_FILES, PAGE)
+        yield Problem(Kind.TOO_MANY_FILES, "", ERROR, cause, FEWER_FILES, PAGE)
     elif status["files"] >= FILES_WARNED * status["files_max"]:
         cause = f"the nodes have {status['files']} files, and {limit}"
-        yield Problem("too_many_files", "", WARNING, cause, FEWER_FILES, PAGE)
+        yield Problem(Kind.TOO_MANY_FILES, "", WARNING, cause, FEWER_FILES, PAGE)
 
 
 def older_games(tables: Tables, fault: str | None) -> Iterator[Problem]:
@@ -86,26 +87,28 @@ def older_games(tables: Tables, fault: str | None) -> Iterator[Problem]:
             f"{key} lists {listed_by[key]:,} files in memory, and forgets those beyond {limit + UNSEALED_FILES_MAX:,}"
         )
         fix = f"to list more, run ringraft config set campaign.listed_files_max={listed_by[key]}"
-        yield Problem("older_games", key, WARNING, f"{cause}: {why}", "see ringraft data check" if fault else fix, PAGE)
+        yield Problem(
+            Kind.OLDER_GAMES, key, WARNING, f"{cause}: {why}", "see ringraft data check" if fault else fix, PAGE
+        )
         return
     if fault is not None:
-        yield Problem("older_games", "", WARNING, fault, "see ringraft data check", PAGE)
+        yield Problem(Kind.OLDER_GAMES, "", WARNING, fault, "see ringraft data check", PAGE)
 
 
 def replication(status: Status) -> Iterator[Problem]:
     if fault := (status["store"] or {}).get("fault"):
-        yield Problem("store_failing", "", ERROR, fault, SEE_STATUS, PAGE)
+        yield Problem(Kind.STORE_FAILING, "", ERROR, fault, SEE_STATUS, PAGE)
     if (status["store"] or {}).get("keeps_versions"):
         fix = f"{VERSIONS_FIX}; this warning ends when the rule has freed a test object; {SEE_STATUS}"
-        yield Problem("store_keeps_versions", "", WARNING, f"the object store {KEEPS_VERSIONS}", fix, PAGE)
+        yield Problem(Kind.STORE_KEEPS_VERSIONS, "", WARNING, f"the object store {KEEPS_VERSIONS}", fix, PAGE)
     if status["waiting"]:
         cause = f"{counted(status['waiting'], 'file')} with too few copies cannot be copied now"
         down = [one["node_id"] for one in status["nodes"] if not one["is_up"]]
         fix = f"start {listed(down)}, or {SEE_STATUS}" if down else SEE_STATUS
-        yield Problem("too_few_copies", "", WARNING, cause, fix, PAGE)
+        yield Problem(Kind.TOO_FEW_COPIES, "", WARNING, cause, fix, PAGE)
     if status["awaits_check"]:
         fix = "wait, or run ringraft data check"
-        yield Problem("files_unchecked", "", INFO, "the files are not checked yet", fix, PAGE)
+        yield Problem(Kind.FILES_UNCHECKED, "", INFO, "the files are not checked yet", fix, PAGE)
 
 
 def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Iterator[Problem]:
@@ -117,7 +120,7 @@ def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Ite
         f"deletes nothing in {record.shared_folder}"
     )
     fix = then_check(f"keep {record.shared_folder}, and add it to data.store_adopts once no other cluster uses it")
-    yield Problem("store_shared", "", WARNING, cause, fix, "cluster")
+    yield Problem(Kind.STORE_SHARED, "", WARNING, cause, fix, "cluster")
 
 
 def waiting_items(tables: Tables) -> Iterator[Problem]:
@@ -127,7 +130,7 @@ def waiting_items(tables: Tables) -> Iterator[Problem]:
         first = min(waiting, key=lambda item: item.spec.seq)
         others = f" and {len(waiting) - 1} more are" if len(waiting) > 1 else " is"
         cause = f"item {first.spec.work_id}{others} {first.waiting}"
-        yield Problem("items_waiting", "", WARNING, cause, f"see ringraft work why {first.spec.work_id}", PAGE)
+        yield Problem(Kind.ITEMS_WAITING, "", WARNING, cause, f"see ringraft work why {first.spec.work_id}", PAGE)
 
 
 def _about(seconds: float) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.problems.training import Training, trainings
 from ringraft.state.model import Rejected
@@ -25,7 +26,7 @@ def _shared(training: Training) -> Problem | None:
         cause = f"{trainers[0]} and {trainers[1]} both train it, and share its games, its best model and any state"
         noun = "loop" if trainers[1] in tables.loops else "campaign"
         fix = f"start the second under another name, after ringraft {noun} cancel {trainers[1]}"
-        return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix)
+        return training.problem(Kind.LINEAGE_SHARED, WARNING, "has two trainers", cause, fix)
     single = next(
         (one for one in in_flight(tables, key) if one.spec.new.has_state and not trainer_of(tables, one)), None
     )
@@ -33,7 +34,7 @@ def _shared(training: Training) -> Problem | None:
         return None
     cause = f"the training {single.spec.work_id} will change the trainer's state of {trainers[0]}"
     fix = f"unless you want that: ringraft work cancel {single.spec.work_id}"
-    return training.problem("lineage_shared", WARNING, "has two trainers", cause, fix, single.spec.created_wall_ms)
+    return training.problem(Kind.LINEAGE_SHARED, WARNING, "has two trainers", cause, fix, single.spec.created_wall_ms)
 
 
 def _mixed(training: Training) -> Problem | None:
@@ -48,9 +49,9 @@ def _mixed(training: Training) -> Problem | None:
         fix = f"no earlier state is kept, so import one if you have it; see ringraft model list {key}"
     if found.trainer:
         cause = f"{found.work_id} changed the trainer's state of {found.trainer} after generation {found.after}"
-        return training.problem("lineage_mixed", WARNING, "has a mixed lineage", cause, fix, found.wall_ms)
+        return training.problem(Kind.LINEAGE_MIXED, WARNING, "has a mixed lineage", cause, fix, found.wall_ms)
     cause = f"{found.work_id} found no trainer's state after generation {found.after}"
-    return training.problem("lineage_restarted", WARNING, "started from nothing", cause, fix, found.wall_ms)
+    return training.problem(Kind.LINEAGE_RESTARTED, WARNING, "started from nothing", cause, fix, found.wall_ms)
 
 
 def _abandoned_best(training: Training) -> Problem | None:
@@ -63,4 +64,4 @@ def _abandoned_best(training: Training) -> Problem | None:
         fix = f"to leave it, run ringraft model promote {key}@{generations.head(tables, key)}"
     else:
         fix = f"to return to it, run ringraft model rollback {key}@{number}"
-    return training.problem("abandoned_best", WARNING, "plays with an abandoned model", cause, fix)
+    return training.problem(Kind.ABANDONED_BEST, WARNING, "plays with an abandoned model", cause, fix)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.base.clock import Clock
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.timeslice import yield_to_others
 from ringraft.problems.problem import WARNING, Problem, Severity
 from ringraft.state.queue.decide.item import shortened
@@ -115,6 +116,6 @@ class ProblemList:
                 log.exception("a check for problems failed action=check_failed check=%s", name)
             self._failing.add(name)
             cause = f"the leader's check of {name} fails: {fault!r}"
-            return [Problem("check_failed", name, WARNING, cause, "report it with ringraft debug bundle", "cluster")]
+            return [Problem(Kind.CHECK_FAILED, name, WARNING, cause, "report it with ringraft debug bundle", "cluster")]
         self._failing.discard(name)
         return found

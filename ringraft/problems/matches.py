@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Any, Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.games.description import players_of
 from ringraft.games.loop_fields import THRESHOLD
@@ -69,7 +70,7 @@ def _undecided(training: Training, loop: LoopRecord) -> Problem | None:
         f"{sum(entry['errors'] or 0 for entry in undecided):,} games without a result could have changed the outcome"
     )
     fix = "repair the match or the machines whose items fail; to see the void games, run ringraft elo workers"
-    return training.problem("gate_undecided", ERROR, "cannot judge its models", cause, fix)
+    return training.problem(Kind.GATE_UNDECIDED, ERROR, "cannot judge its models", cause, fix)
 
 
 def _draws(training: Training, loop: LoopRecord) -> Problem | None:
@@ -90,7 +91,7 @@ def _draws(training: Training, loop: LoopRecord) -> Problem | None:
     else:
         change = "promote every model: " + training.setting("gate", "false")
     fix = f"give the match more decisive openings, or {change}"
-    return training.problem("gate_draws", WARNING, "promotes no model because of draws", cause, fix)
+    return training.problem(Kind.GATE_DRAWS, WARNING, "promotes no model because of draws", cause, fix)
 
 
 def is_held_back_by_draws(total: Tally, test: MinScore) -> bool:
@@ -121,7 +122,7 @@ def _uneven(training: Training, score: float) -> Problem:
         "give the candidate one seat in turn and the opponent all others, add the game again, and exclude the "
         f"results so far; to see them, run ringraft elo history {training.key}"
     )
-    return training.problem("match_uneven", ERROR, "has uneven matches", cause, fix)
+    return training.problem(Kind.MATCH_UNEVEN, ERROR, "has uneven matches", cause, fix)
 
 
 def void_workers(tables: Tables, workers: Sequence[VoidGames]) -> Iterator[Problem]:
@@ -136,4 +137,6 @@ def void_workers(tables: Tables, workers: Sequence[VoidGames]) -> Iterator[Probl
             cause = f"{void:,} of {games:,} games of matches on {node_id} were void, and {others_share:.0%} elsewhere"
             fix = f"they keep gates undecided; to take out all games of that worker, run ringraft node ban {node_id}"
             notice = Notice("training", f"Worker {node_id} leaves games unfinished")
-            yield Problem("void_games", node_id, WARNING, cause, fix, page_of("machines", node=node_id), None, notice)
+            yield Problem(
+                Kind.VOID_GAMES, node_id, WARNING, cause, fix, page_of("machines", node=node_id), None, notice
+            )

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.base.clock import STEP_LASTS_S
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.membership.base import (
     GPU_FAULT_KEY,
@@ -69,22 +70,24 @@ def voters_down(
         fix = f"start {node_id}, or replace it; see ringraft node members list"
         told = Notice("voter_down", f"Voter {node_id} is down", (f"voter_down:{name}",), settings.voter_down_s)
         since_ms = None if record is None or record.is_up else record.changed_wall_ms
-        yield Problem("voter_down", node_id, ERROR, cause, fix, "cluster", since_ms, told if name in dead else None)
+        yield Problem(Kind.VOTER_DOWN, node_id, ERROR, cause, fix, "cluster", since_ms, told if name in dead else None)
 
 
 def failed_check(node_id: str, name: str, detail: str) -> Iterator[Problem]:
     """A failed check of a voter's ``/health``."""
     if name in VOTER_CHECKS:
         fix = then_check(HEALTH_FIXES.get(name, HEALTH_FIXES["log"]))
-        yield Problem("voter_unhealthy", node_id, VOTER_CHECKS[name], f"{node_id}, {name}: {detail}", fix, "cluster")
+        yield Problem(Kind.VOTER_UNHEALTHY, node_id, VOTER_CHECKS[name], f"{node_id}, {name}: {detail}", fix, "cluster")
 
 
 def overload(node_id: str, name: str, detail: str) -> Iterator[Problem]:
     """A failed check of a voter's ``/health`` that is about its requests."""
     if name == "load":
-        yield Problem("overloaded", node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster")
+        yield Problem(Kind.OVERLOADED, node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster")
     elif name == "limits":
-        yield Problem("limit_reached", node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster")
+        yield Problem(
+            Kind.LIMIT_REACHED, node_id, ERROR, f"{node_id} {detail}", then_check(HEALTH_FIXES[name]), "cluster"
+        )
 
 
 def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
@@ -92,7 +95,7 @@ def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
     if ahead_s:
         cause = f"the clock of {node_id} has jumped {abs(ahead_s):,.0f} s {'ahead' if ahead_s > 0 else 'back'}"
         fix = then_check(f"if that is wrong, correct it before the cluster follows it in {STEP_LASTS_S / 60:g} minutes")
-        yield Problem("clock_jumped", node_id, WARNING, cause, fix, "cluster")
+        yield Problem(Kind.CLOCK_JUMPED, node_id, WARNING, cause, fix, "cluster")
 
 
 def workers_down(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -103,7 +106,7 @@ def workers_down(tables: Tables, machines: Sequence[Machine]) -> Iterator[Proble
         records = (tables.nodes[name.lower()] for name in names)
         since_ms = min((one.changed_wall_ms for one in records if not one.is_up), default=None)
         cause, page = f"{counted(len(names), 'worker')} down: {listed(names)}", page_of("machines", show="down")
-        yield Problem("workers_down", "", WARNING, cause, "restart them; see ringraft node list", page, since_ms)
+        yield Problem(Kind.WORKERS_DOWN, "", WARNING, cause, "restart them; see ringraft node list", page, since_ms)
 
 
 def unhealthy_workers(machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -113,7 +116,7 @@ def unhealthy_workers(machines: Sequence[Machine]) -> Iterator[Problem]:
         notice = Notice("out_of_service", f"Worker {node_id} is unhealthy", after_s=UNHEALTHY_S)
         cause, page = f"{node_id} takes no work: {fault}", page_of("machines", node=node_id)
         fix = then_check(HEALTH_FIXES["machine"])
-        yield Problem("worker_unhealthy", node_id, ERROR, cause, fix, page, notice=notice)
+        yield Problem(Kind.WORKER_UNHEALTHY, node_id, ERROR, cause, fix, page, notice=notice)
 
 
 def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -124,7 +127,7 @@ def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
             notice = Notice("out_of_service", f"Worker {node_id} has withdrawn a GPU", after_s=UNHEALTHY_S)
             cause, page = f"{node_id} has withdrawn a GPU: {fault}", page_of("machines", node=node_id)
             fix = "unless a pool replaces the machine, repair or free the card, and check again: ringraft status"
-            yield Problem("gpu_withdrawn", node_id, WARNING, cause, fix, page, notice=notice)
+            yield Problem(Kind.GPU_WITHDRAWN, node_id, WARNING, cause, fix, page, notice=notice)
 
 
 def stuck_uploads(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
@@ -135,7 +138,7 @@ def stuck_uploads(machines: Sequence[Machine], settings: NotifySettings) -> Iter
             notice = Notice("out_of_service", f"Worker {node_id} cannot upload results", after_s=settings.stuck_s)
             cause, page = f"{node_id} cannot upload the results of {fault}", page_of("machines", node=node_id)
             fix = "the worker keeps trying, so remove the cause and check again: ringraft status"
-            yield Problem("upload_stuck", node_id, ERROR, cause, fix, page, notice=notice)
+            yield Problem(Kind.UPLOAD_STUCK, node_id, ERROR, cause, fix, page, notice=notice)
 
 
 def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -145,7 +148,7 @@ def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:
         cause = f"{first.node_id} cannot enforce {str(first.resources[UNENFORCED_KEY])[:REASON_CHARS_MAX]}"
         cause += f", nor can {listed(others)} enforce theirs" if others else ""
         fix = "remove the settings, or use a systemd unit with Delegate=yes, as from ringraft fleet unit --worker"
-        yield Problem("limits_not_enforced", "", WARNING, cause, fix, page_of("machines", node=first.node_id))
+        yield Problem(Kind.LIMITS_NOT_ENFORCED, "", WARNING, cause, fix, page_of("machines", node=first.node_id))
 
 
 def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -163,7 +166,7 @@ def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Itera
         severity = INFO if name not in up else ERROR if held else WARNING
         notice = Notice("out_of_service", f"Worker {node_id} is out of service", (f"out_of_service:{name}",))
         page, since_ms = page_of("machines", node=node_id), min(one.since_wall_ms for one in records)
-        yield Problem("worker_out_of_service", node_id, severity, cause, fix, page, since_ms, notice)
+        yield Problem(Kind.WORKER_OUT_OF_SERVICE, node_id, severity, cause, fix, page, since_ms, notice)
 
 
 def late_workers(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -171,7 +174,7 @@ def late_workers(tables: Tables, machines: Sequence[Machine]) -> Iterator[Proble
     if names := [one.member.node_id for one in machines if one.is_up and keeps_being_late(tables, one.member.node_id)]:
         cause = f"too slow to finish games before their copies on faster workers: {listed(names)}"
         fix = f"raise the loop's num_games so that every slot has work, or run ringraft node drain {names[0]}"
-        yield Problem("workers_late", "", INFO, cause, fix, page_of("machines", node=names[0]))
+        yield Problem(Kind.WORKERS_LATE, "", INFO, cause, fix, page_of("machines", node=names[0]))
 
 
 def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:
@@ -184,7 +187,7 @@ def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:
         fix = f"raise the setting on the voters if the work needs it, or run ringraft node ban {node_id}"
         notice = Notice("out_of_service", f"Worker {node_id} is over its quota")
         page = page_of("machines", node=node_id)
-        yield Problem("worker_over_quota", node_id, WARNING, cause, fix, page, notice=notice)
+        yield Problem(Kind.WORKER_OVER_QUOTA, node_id, WARNING, cause, fix, page, notice=notice)
 
 
 def drained_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -192,7 +195,9 @@ def drained_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Probl
     if records := [tables.drained[name] for name in up if name in tables.drained and name not in tables.distrusts]:
         cause = f"drained, so given no work: {listed([one.node_id for one in records])}"
         fix, since_ms = f"run ringraft node undrain {records[0].node_id}", min(one.since_wall_ms for one in records)
-        yield Problem("nodes_drained", "", INFO, cause, f"to go on, {fix}", page_of("machines", q="drained"), since_ms)
+        yield Problem(
+            Kind.NODES_DRAINED, "", INFO, cause, f"to go on, {fix}", page_of("machines", q="drained"), since_ms
+        )
 
 
 def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
@@ -202,7 +207,7 @@ def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Pr
             cause = f"{one.node_id} is banned, so it gets no work, and its games and results do not count"
             fix, page = f"stop it, or run ringraft node unban {one.node_id}", page_of("machines", node=one.node_id)
             cause += f": {one.why}" if one.why else ""
-            yield Problem("node_distrusted", one.node_id, INFO, cause, fix, page, one.wall_ms)
+            yield Problem(Kind.NODE_DISTRUSTED, one.node_id, INFO, cause, fix, page, one.wall_ms)
 
 
 def _is_unused(gpu: GpuUse, settings: NotifySettings) -> bool:
@@ -234,7 +239,7 @@ def unused_gpus(
     notice = None
     if timed:
         notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S), timed=tuple(timed))
-    yield Problem("gpus_unused", "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
+    yield Problem(Kind.GPUS_UNUSED, "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
 
 
 def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
@@ -255,4 +260,4 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator
         fix, notice = "add work, or give the machines back: ringraft node list", Notice("idle_gpus", title, keys)
         if holders:
             fix = f"an item holds one, and may still be in its setup: ringraft work logs {holders[0]}"
-        yield Problem("idle_gpus", "", WARNING, cause, fix, "machines", notice=notice)
+        yield Problem(Kind.IDLE_GPUS, "", WARNING, cause, fix, "machines", notice=notice)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, Notice, Problem
 from ringraft.state.tables import Tables
@@ -24,7 +25,7 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
             title = f"Worker {one.node_id} is out of service for matches"
             notice = Notice("training", title, (f"worker_outlier:{name}:{one.wall_ms}",))
             page = page_of("machines", node=one.node_id)
-            yield Problem("worker_outlier", one.node_id, ERROR, cause, fix, page, one.wall_ms, notice)
+            yield Problem(Kind.WORKER_OUTLIER, one.node_id, ERROR, cause, fix, page, one.wall_ms, notice)
     aside = set_aside(tables)
     for node_id, _, why, rival in suspects:
         if rival is not None and node_id not in aside and rival not in aside:
@@ -32,4 +33,6 @@ def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem
             cause = f"{first} and {second} disagree, and no third worker tells which is right: {why}"
             fix = "add a worker, or ban the wrong one; see their results with ringraft elo history"
             notice = Notice("training", f"Workers {first} and {second} disagree")
-            yield Problem("workers_disagree", first, ERROR, cause, fix, page_of("machines", node=first), None, notice)
+            yield Problem(
+                Kind.WORKERS_DISAGREE, first, ERROR, cause, fix, page_of("machines", node=first), None, notice
+            )

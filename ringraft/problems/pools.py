@@ -5,24 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.pools.status import WAITING, PoolProblem
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.tables import Tables
 
 TITLES: Final = {
-    "pool_budget_low": "has nearly spent its budget",
-    "pool_budget_spent": "has spent its budget",
-    "pool_paused": "has paused itself",
-    "pool_not_deleted": "cannot give a machine back",
-    "pool_provider": "cannot use its provider",
-    "pool_other_account": "has machines of another account",
-    "pool_failing": "gets no working machine",
-    "pool_no_offer": "finds no machine to rent",
-    "pool_queue_stuck": "has a machine that is stuck",
-    "pool_worker_down": "has a machine whose worker is down",
+    Kind.POOL_BUDGET_LOW: "has nearly spent its budget",
+    Kind.POOL_BUDGET_SPENT: "has spent its budget",
+    Kind.POOL_PAUSED: "has paused itself",
+    Kind.POOL_NOT_DELETED: "cannot give a machine back",
+    Kind.POOL_PROVIDER: "cannot use its provider",
+    Kind.POOL_OTHER_ACCOUNT: "has machines of another account",
+    Kind.POOL_FAILING: "gets no working machine",
+    Kind.POOL_NO_OFFER: "finds no machine to rent",
+    Kind.POOL_QUEUE_STUCK: "has a machine that is stuck",
+    Kind.POOL_WORKER_DOWN: "has a machine whose worker is down",
 }
-PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down", "pool_failing")
+PASSING_CODES: Final = (Kind.POOL_PROVIDER, Kind.POOL_NO_OFFER, Kind.POOL_WORKER_DOWN, Kind.POOL_FAILING)
 """Unless they are urgent, these often pass by themselves, and are told only after ``notify.stuck_s``."""
 OUTAGE_S: Final = 300.0
 """A provider's outage is urgent while the pool has machines, but most end within this time."""
@@ -35,7 +36,7 @@ def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySe
             yield Problem(one.code, one.pool, INFO, one.detail, one.fix, "machines")
             continue
         budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
-        codes = ("pool_budget_low", one.code) if one.code == "pool_budget_spent" else (one.code,)
+        codes = (Kind.POOL_BUDGET_LOW, one.code) if one.code == Kind.POOL_BUDGET_SPENT else (one.code,)
         title = f"Pool {one.pool} {TITLES.get(one.code, 'needs attention')}"
         after_s = min(OUTAGE_S, settings.stuck_s) if one.is_outage else 0.0
         after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else after_s

@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple, TypeVar
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.responses.cluster import ListedProblem
 from ringraft.state.view import rfc3339
 
 NAMES_SHOWN: Final = 5
-FILE_KINDS: Final = ("files_missing", "disks_full", "disk_filling", "too_many_files", "items_waiting")
+FILE_KINDS: Final = (Kind.FILES_MISSING, Kind.DISKS_FULL, Kind.DISK_FILLING, Kind.TOO_MANY_FILES, Kind.ITEMS_WAITING)
 """The kinds of files that ``/sync/status`` has too. That route gains no further kinds."""
 HEALTH_FIXES: Final = {
     "disk": "free some space in the node's data directory",
@@ -70,8 +71,7 @@ class Notice(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    kind: str
-    """A public name from a fixed set, because it labels a metric. docs/tables/problems.py describes each."""
+    kind: Kind
     subject: str
     """The node, loop, pool, dataset or other thing that has the problem. Empty for the whole cluster."""
     severity: Severity
@@ -101,7 +101,7 @@ class Problem:
         """A row of ``GET /problems``."""
         assert self.since_wall_ms is not None, "the list gives every problem a time"
         return {
-            "kind": self.kind,
+            "kind": self.kind.value,
             "subject": self.subject,
             "severity": self.severity.value,
             "since": rfc3339(self.since_wall_ms),

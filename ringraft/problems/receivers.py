@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.state.notices.decide import waiting_for
 from ringraft.state.records import ReceiverRecord
@@ -25,4 +26,4 @@ def failing_receivers(tables: Tables) -> Iterator[Problem]:
         if fault := PAUSED if one.is_paused else one.error:
             cause = f"the receiver {name} gets no messages ({len(waiting_for(tables, one))} waiting): {fault}"
             fix = RESUME.format(name) if one.is_paused else "see ringraft notify list"
-            yield Problem("receiver_failing", name, WARNING, cause, fix, "cluster", one.failing_wall_ms)
+            yield Problem(Kind.RECEIVER_FAILING, name, WARNING, cause, fix, "cluster", one.failing_wall_ms)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import WARNING, Notice, Problem, then_check
 from ringraft.state.model import Limits
 
@@ -32,7 +33,9 @@ def large_archive(node_id: str, used_bytes: int, limits: Limits, is_complete: bo
     else:
         fix = f"raise that, fold an earlier release's items with archive.fold_earlier_after_s, or {PRUNE}"
     keys = ("archive:large", "archive:full")[: 1 + (used_bytes >= limits.archive_bytes_max)]
-    yield Problem("archive_large", "", WARNING, cause, fix, PAGE, notice=Notice("disk", "The archive is large", keys))
+    yield Problem(
+        Kind.ARCHIVE_LARGE, "", WARNING, cause, fix, PAGE, notice=Notice("disk", "The archive is large", keys)
+    )
 
 
 def large_output(node_id: str, used_bytes: int, bytes_max: int) -> Iterator[Problem]:
@@ -42,4 +45,4 @@ def large_output(node_id: str, used_bytes: int, bytes_max: int) -> Iterator[Prob
             f"{node_id}, and at that limit the oldest are deleted"
         )
         fix = then_check("raise it on every voter, or have programs print less")
-        yield Problem("output_large", "", WARNING, cause, fix, PAGE)
+        yield Problem(Kind.OUTPUT_LARGE, "", WARNING, cause, fix, PAGE)

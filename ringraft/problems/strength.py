@@ -8,6 +8,7 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.games.description import players_of
 from ringraft.problems.matches import gate_problem, last_rejected
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
@@ -64,7 +65,7 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         fix = f"to try {more} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
         told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
         return training.problem(
-            "not_improving", WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
+            Kind.NOT_IMPROVING, WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
         )
     rejected = last_rejected(tables, loop)
     collapsed = _far_weaker(loop, rejected)
@@ -133,7 +134,9 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
         cause += ", so its loop has paused itself"
         if loop.why.startswith(safeguards.COLLAPSED_AND):
             cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
-    return training.problem("models_collapsed", ERROR, "has collapsed", cause, _way_back(training, number), None, *told)
+    return training.problem(
+        Kind.MODELS_COLLAPSED, ERROR, "has collapsed", cause, _way_back(training, number), None, *told
+    )
 
 
 def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
@@ -183,7 +186,7 @@ def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
     if done.restored:
         cause += f", so its loop also changed {done.restored}"
     title, told = f"went back to generation {done.fall.strongest}", str(done.fall.generation)
-    return training.problem("rolled_back", WARNING, title, cause, _look(training), done.wall_ms, told)
+    return training.problem(Kind.ROLLED_BACK, WARNING, title, cause, _look(training), done.wall_ms, told)
 
 
 def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
@@ -191,7 +194,7 @@ def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
         return None
     budget = math.ceil(BUDGET_FACTOR * safeguards.dollars_spent(training.tables, loop))
     fix = f"to go on, run ringraft loop set {run_or_id(training.tables, loop)} budget={budget}"
-    problem = training.problem("loop_budget_spent", WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)
+    problem = training.problem(Kind.LOOP_BUDGET_SPENT, WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)
     told = f"loop_budget_spent:{loop.loop_id}:{settings_of(loop).get('budget')}"
     return replace(problem, notice=Notice("budget", f"{training.key} has spent its budget", (told,)))
 
@@ -201,7 +204,7 @@ def _rejections(training: Training, count: int) -> Problem | None:
     if count < REJECTIONS_MIN:
         return None
     cause = f"the gate has rejected the last {count} models"
-    problem = training.problem("gate_rejects", INFO, "keeps its best model", cause, _look(training))
+    problem = training.problem(Kind.GATE_REJECTS, INFO, "keeps its best model", cause, _look(training))
     return replace(problem, notice=None)
 
 
@@ -241,7 +244,7 @@ def _losing(training: Training, verdict: Verdict) -> Problem:
     strongest = protection.strongest_of(training.tables, training.key)
     fix = _way_back(training, strongest[0] if strongest else verdict["first_generation"] or 0)
     keys = State.PLATEAU.value, State.LOSING.value
-    problem = training.problem("not_improving", ERROR, STALLED[State.LOSING], cause, fix, None, *keys)
+    problem = training.problem(Kind.NOT_IMPROVING, ERROR, STALLED[State.LOSING], cause, fix, None, *keys)
     if training.loop is None or problem.notice is None:
         return problem
     strength = protection.strength_of(training.tables, training.key)
@@ -253,4 +256,4 @@ def _losing(training: Training, verdict: Verdict) -> Problem:
 def _plateau(training: Training) -> Problem:
     cause = f"the newest third of its models is less than {FLAT_ELO:.0f} Elo stronger than the third before"
     title = STALLED[State.PLATEAU]
-    return training.problem("not_improving", WARNING, title, cause, _way_out(training), None, State.PLATEAU.value)
+    return training.problem(Kind.NOT_IMPROVING, WARNING, title, cause, _way_out(training), None, State.PLATEAU.value)

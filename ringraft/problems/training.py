@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
@@ -67,7 +68,7 @@ class Training:
         return window_of(self.tables, dataset, dataset.window or default_size(self.tables)).totals.games
 
     def problem(
-        self, kind: str, severity: Severity, title: str, cause: str, fix: str, since_ms: int | None = None, *keys: str
+        self, kind: Kind, severity: Severity, title: str, cause: str, fix: str, since_ms: int | None = None, *keys: str
     ) -> Problem:
         notice = Notice("training", f"{self.key} {title}", tuple(f"{kind}:{self.key}:{one}" for one in keys))
         cause = f"{self.key} {title}: {cause}"
@@ -111,7 +112,7 @@ def _input_ignored(training: Training) -> Problem | None:
     cause = ", and ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in found)
     fix = f"correct the program, and add the game again; read ringraft work logs {found[0].work_id}"
     since_ms, keys = min(one.since_wall_ms for one in found), (f"{one.game_version}:{one.subject}" for one in found)
-    return training.problem("input_ignored", ERROR, "ignores an input", cause, fix, since_ms, ":".join(keys))
+    return training.problem(Kind.INPUT_IGNORED, ERROR, "ignores an input", cause, fix, since_ms, ":".join(keys))
 
 
 def _diverged(training: Training) -> Problem | None:
@@ -120,7 +121,7 @@ def _diverged(training: Training) -> Problem | None:
     attempts = "1 attempt" if found.count == 1 else f"{found.count} attempts in a row"
     cause = f"{attempts}, the last of {found.work_id}: {found.subject}"
     fix = f"change a parameter, such as the learning rate; read ringraft work logs {found.work_id}"
-    return training.problem("training_diverged", ERROR, "has diverged", cause, fix, found.since_wall_ms)
+    return training.problem(Kind.TRAINING_DIVERGED, ERROR, "has diverged", cause, fix, found.since_wall_ms)
 
 
 def _bad_file(training: Training) -> Problem | None:
@@ -132,7 +133,7 @@ def _bad_file(training: Training) -> Problem | None:
     fix = f"if the file is damaged, {'resume the loop after' if has_failed else 'run'} ringraft dataset exclude "
     fix += f"{training.game} --file {found.sha256.hex()}"
     since_ms, key = found.since_wall_ms, found.sha256.hex()
-    return training.problem("training_fails_on_file", ERROR, "cannot train", cause, fix, since_ms, key)
+    return training.problem(Kind.TRAINING_FAILS_ON_FILE, ERROR, "cannot train", cause, fix, since_ms, key)
 
 
 def _games_excluded(training: Training) -> Problem | None:
@@ -146,7 +147,7 @@ def _games_excluded(training: Training) -> Problem | None:
         return None
     cause = f"the last {EXCLUDED_MIN} self-play items were excluded as they arrived, so trainings get no new games"
     fix = f"include them again, or change the model or the code that plays; see ringraft dataset show {training.game}"
-    return training.problem("games_excluded", WARNING, "plays games that are excluded", cause, fix)
+    return training.problem(Kind.GAMES_EXCLUDED, WARNING, "plays games that are excluded", cause, fix)
 
 
 def _games_repeat(training: Training) -> Problem | None:
@@ -159,7 +160,7 @@ def _games_repeat(training: Training) -> Problem | None:
         f"each file once ({health.repeated_games:,} games so far)"
     )
     fix = f"seed the self-play program with {{seed}}, and add the game again; see ringraft dataset show {training.game}"
-    return training.problem("games_repeat", WARNING, "repeats its games", cause, fix)
+    return training.problem(Kind.GAMES_REPEAT, WARNING, "repeats its games", cause, fix)
 
 
 def _games_wasted(training: Training) -> Problem | None:
@@ -176,7 +177,7 @@ def _games_wasted(training: Training) -> Problem | None:
     if use.used and training.loop is not None and (order := training.loop.order) is not None:
         if window >= (order.train.games or 0):
             fix = f"hold self-play back with lead_games={window}, or {fix}"
-    return training.problem("games_wasted", WARNING, "wastes its games", cause, fix)
+    return training.problem(Kind.GAMES_WASTED, WARNING, "wastes its games", cause, fix)
 
 
 def _games_worn_out(training: Training) -> Problem | None:
@@ -194,4 +195,4 @@ def _games_worn_out(training: Training) -> Problem | None:
         fix = 'if a training reads only a part of its window, report that as in {"passes": 0.1}, or else '
         fix += f"train less often: {training.setting('num_games', games)}{lead}"
     cause = f"each game is trained on about {times:,.0f} times, so the model may learn them by heart"
-    return training.problem("games_worn_out", WARNING, "wears its games out", cause, fix)
+    return training.problem(Kind.GAMES_WORN_OUT, WARNING, "wears its games out", cause, fix)

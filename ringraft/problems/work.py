@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted
 from ringraft.scheduling import hangs
@@ -47,7 +48,7 @@ def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
             fix = f"remove the cause, and run ringraft loop resume {run_or_id(tables, loop)}"
             severity = ERROR if wall_ms - loop.changed_wall_ms < RECENT_MS else WARNING
             page = page_of("plan", "loop", name)
-            yield Problem("loop_failed", name, severity, cause, fix, page, loop.changed_wall_ms)
+            yield Problem(Kind.LOOP_FAILED, name, severity, cause, fix, page, loop.changed_wall_ms)
 
 
 def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
@@ -73,7 +74,7 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS
         if why:
             cause, page = f"{name} is stuck: {why}", page_of("plan", "loop", name)
-            yield Problem("loop_stuck", name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
+            yield Problem(Kind.LOOP_STUCK, name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
 
 
 def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[ShapeKey]:
@@ -108,7 +109,7 @@ def quarantines(tables: Tables) -> Iterator[Problem]:
             name = "/".join(key)
             told = Notice("group_failed", f"{name} is in quarantine", (f"quarantine:{name}:{since_ms}",), SETTLE_S)
             severity, notice = (ERROR, told) if key in waiting else (WARNING, None)
-            yield Problem("quarantine", name, severity, *_quarantine(tables, key), "failures", since_ms, notice)
+            yield Problem(Kind.QUARANTINE, name, severity, *_quarantine(tables, key), "failures", since_ms, notice)
 
 
 def _quarantine(tables: Tables, key: tuple[str, str]) -> tuple[str, str]:
@@ -125,7 +126,7 @@ def paused_campaigns(tables: Tables) -> Iterator[Problem]:
             told = Notice("group_failed", f"Campaign {name} is paused", (f"campaign:{key}:{since_ms}",))
             severity, notice = (WARNING, told) if has_failed else (INFO, None)
             cause, fix = f"campaign {name} is paused: {one.why}", f"to go on, run ringraft campaign resume {name}"
-            yield Problem("campaign_paused", name, severity, cause, fix, "campaigns", since_ms, notice)
+            yield Problem(Kind.CAMPAIGN_PAUSED, name, severity, cause, fix, "campaigns", since_ms, notice)
 
 
 def restarting_items(tables: Tables) -> Iterator[Problem]:
@@ -141,7 +142,7 @@ def restarting_items(tables: Tables) -> Iterator[Problem]:
         )
         notice = Notice("group_failed", f"Item {name} keeps starting again")
         fix = f"{restarts.ADVICE}; see ringraft work show {name}"
-        yield Problem("items_restarting", "", WARNING, cause, fix, page_of("item", name), notice=notice)
+        yield Problem(Kind.ITEMS_RESTARTING, "", WARNING, cause, fix, page_of("item", name), notice=notice)
 
 
 def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
@@ -172,7 +173,7 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
             fix = f"if it hangs, restart {holder}, and give the stage a timeout_s; read ringraft work logs {name}"
             timed = tuple(item.spec.id for item in uncured)
             notice = Notice("loop_failed", f"An item of {key} seems to hang", after_s=COPY_STARTS_S, timed=timed)
-        yield Problem("items_hung", key, WARNING, cause, fix, page_of("item", name), notice=notice)
+        yield Problem(Kind.ITEMS_HUNG, key, WARNING, cause, fix, page_of("item", name), notice=notice)
 
 
 def _will_be_cured(tables: Tables, item: Item, log_ms: int) -> bool:
@@ -195,7 +196,7 @@ def full_queue(tables: Tables) -> Iterator[Problem]:
     if (count := len(tables.items)) >= tables.limits.items_max:
         cause = f"the queue is full: {count} of {tables.limits.items_max} items, so new ones are refused"
         fix = "wait for items to end, or cancel some; see ringraft work list"
-        yield Problem("queue_full", "", ERROR, cause, fix, "work")
+        yield Problem(Kind.QUEUE_FULL, "", ERROR, cause, fix, "work")
 
 
 def paused_types(tables: Tables) -> Iterator[Problem]:
@@ -203,7 +204,7 @@ def paused_types(tables: Tables) -> Iterator[Problem]:
     for name, one in tables.paused.items():
         if not one.why:
             cause, fix = f"the work type {name} is paused", f"to go on, run ringraft work resume {name}"
-            yield Problem("type_paused", name, INFO, cause, fix, _pending(name), one.since_wall_ms)
+            yield Problem(Kind.TYPE_PAUSED, name, INFO, cause, fix, _pending(name), one.since_wall_ms)
 
 
 def work_without_workers(tables: Tables) -> Iterator[Problem]:
@@ -213,7 +214,7 @@ def work_without_workers(tables: Tables) -> Iterator[Problem]:
         fix = "start a worker that can; see what the others have with ringraft node list"
         if tables.pools:
             fix = "see whether a pool rents a machine for that with ringraft pool list"
-        yield Problem("no_worker", name, WARNING, cause, fix, _pending(name))
+        yield Problem(Kind.NO_WORKER, name, WARNING, cause, fix, _pending(name))
 
 
 def _needs(demand: Mapping[str, Any]) -> Iterator[str]:

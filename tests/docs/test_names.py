@@ -10,13 +10,11 @@ import click
 import pytest
 
 from docs.generated_pages import COMMITTED, committed_pages
-from docs.tables.problems import KINDS
 from docs.tables.render import fields
 from ringraft.base.schema import Field, Integer, Nullable, Object
 from ringraft.base.topics import TOPICS
 from ringraft.cli.main import ringraft
 from ringraft.games.manifest import PLACEHOLDERS
-from ringraft.pools.status import WAITING
 from ringraft.settings.convert import setting_types
 from tests.docs.pages import PAGES, listed
 from tests.node.processes import ROOT
@@ -70,16 +68,6 @@ def test_a_table_takes_a_fields_range_and_refuses_one_without_a_description() ->
     assert fields("Cards", {"gpu": Field(described)}).endswith("| `gpu.count` | 1 to 5,000 (required) | How many. |")
     with pytest.raises(ValueError, match="`count` has no description"):
         fields("Cards", {"count": Field(Integer())})
-
-
-def test_the_described_kinds_of_problem_are_those_that_the_source_makes() -> None:
-    made = {WAITING}
-    for path in (ROOT / "ringraft").rglob("*.py"):
-        text = path.read_text("utf-8")
-        made.update(re.findall(r'PoolProblem\(\s*[\w.]+,\s*"(\w+)"', text))
-        if "ringraft.problems.problem import" in text and "ringraft.auth.problems import" not in text:
-            made.update(re.findall(r'(?:(?<![.\w])Problem|\.problem)\(\s*"(\w+)"', text))
-    assert made == {kind for kinds in KINDS.values() for kind in kinds}, "see docs/tables/problems.py"
 
 
 @pytest.mark.parametrize(

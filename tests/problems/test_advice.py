@@ -1,10 +1,9 @@
 """Every kind of problem has one sentence of cause, and one command that works as printed.
 
 Each example brings a voter into a state, or gives a check the report of a node, and yields the problems that follow.
-Their commands then run against that voter. The kinds are read from the source, so a new one needs an example.
+Their commands then run against that voter. A new kind needs an example.
 """
 
-import ast
 import asyncio
 import re
 import shlex
@@ -16,9 +15,9 @@ from unittest import mock
 
 import pytest
 
-import ringraft
 from ringraft.api.cluster.refused_joins import REASONS, RefusedJoins
 from ringraft.api.cluster.release_faults import ReleaseFaults
+from ringraft.base.problem_kinds import Kind
 from ringraft.membership.base import HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
 from ringraft.membership.machines import GpuUse, Machine
 from ringraft.pools import document
@@ -46,23 +45,10 @@ pytestmark = pytest.mark.process
 EXAMPLES = {}
 REPORTS = ("ringraft doctor", "ringraft data check", "ringraft work why")
 """These exit with 1 when they find something."""
-KIND_ARGUMENT = {"Problem": 0, "problem": 0, "PoolProblem": 1}
 
 
 def example(*kinds):
     return lambda function: EXAMPLES.setdefault(kinds, function)
-
-
-def kinds_in_source():
-    found = {pool_status.WAITING}
-    for path in Path(ringraft.__file__).parent.rglob("*.py"):
-        text = path.read_text()
-        if "PoolProblem(" in text or re.search(r"problems\.problem import (\([^)]*|.*)\bProblem\b", text):
-            for call in (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)):
-                place = KIND_ARGUMENT.get(ast.unparse(call.func).rpartition(".")[2])
-                if place is not None and len(call.args) > 3 and isinstance(call.args[place], ast.Constant):
-                    found.add(call.args[place].value)
-    return found
 
 
 def commit(run, op):
@@ -364,7 +350,7 @@ def command_of(problem):
 
 
 def test_every_kind_has_an_example():
-    assert {kind for kinds in EXAMPLES for kind in kinds} == kinds_in_source()
+    assert {kind for kinds in EXAMPLES for kind in kinds} == set(Kind)
 
 
 @pytest.mark.parametrize("kinds", EXAMPLES, ids=lambda kinds: EXAMPLES[kinds].__name__)

@@ -15,6 +15,7 @@ from aiohttp import web
 
 from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.service import Service
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.responses.cluster import JoinRefusal
 from ringraft.state.cluster.decide.enrolment import NEW_TOKEN
@@ -93,7 +94,7 @@ class RefusedJoins:
             count = "1 request to join was" if requests == 1 else f"{requests} requests to join were"
             when = "a moment" if age_s < 120 else f"{age_s / 60:.0f} minutes"
             detail = f"{count} refused, the last {when} ago: {why.format(token_id)}"
-            yield Problem("join_refused", voter, WARNING, detail, fix, "machines")
+            yield Problem(Kind.JOIN_REFUSED, voter, WARNING, detail, fix, "machines")
 
 
 REFUSED_JOINS: web.AppKey[RefusedJoins] = web.AppKey("refused_joins", RefusedJoins)

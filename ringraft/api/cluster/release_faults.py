@@ -12,6 +12,7 @@ from aiohttp import web
 from ringraft.api.cluster.release import Packer
 from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.service import Service
+from ringraft.base.problem_kinds import Kind
 from ringraft.problems.problem import ERROR, WARNING, Problem, then_check
 
 ASK_S: Final = 15.0
@@ -46,7 +47,7 @@ class ReleaseFaults:
         for name, fault in sorted(faults.items()):
             if fault:
                 cause = f"voter {name} cannot pack its release for new machines: {fault}"
-                yield Problem("release_not_packed", name, severity, cause, fix, "machines")
+                yield Problem(Kind.RELEASE_NOT_PACKED, name, severity, cause, fix, "machines")
 
 
 RELEASE_FAULTS: web.AppKey[ReleaseFaults] = web.AppKey("release_faults", ReleaseFaults)

@@ -10,6 +10,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.trust import trust_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base.problem_kinds import Kind
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
 from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_ANNOUNCED_MAX
 from ringraft.data.objects.bucket import StoreFault
@@ -21,7 +22,7 @@ from ringraft.duties.file_replication import FileReplicator
 from ringraft.problems.problem import ERROR, FILE_KINDS
 from ringraft.responses.files import Announced, FileProblem, SyncPlan, SyncStatus, Whereabouts
 
-VOTER_KINDS = ("release_not_packed", "join_refused")
+VOTER_KINDS = (Kind.RELEASE_NOT_PACKED, Kind.JOIN_REFUSED)
 AGE_S_MAX = 100 * 366 * 86_400
 
 STORED_FILE = Object(

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support.reasons import readable
 from ringraft.client import ApiError, ClientError
 from ringraft.client.errors import OVERLOADED
@@ -31,10 +32,13 @@ async def problems_of(client: Client, cluster: Mapping[str, Any]) -> Mapping[str
         found = await client.problems(deadline_s=LEADER_S)
     except ClientError as error:
         if isinstance(error, ApiError) and error.problem.get("reason") == OVERLOADED:
-            return {"items": [_row("overloaded", "", "error", error.detail, "other problems are unknown")], "total": 1}
+            return {
+                "items": [_row(Kind.OVERLOADED.value, "", "error", error.detail, "other problems are unknown")],
+                "total": 1,
+            }
         # Release 0.3 has no such list. The voters' rows and the problems of files and pools stand in for it.
         down = [one["node_id"] for one in cluster["voters"] if not one.get("alive", True)]
-        items = [_row("voter_down", name, "error", f"no answer from {name}", f"start {name}") for name in down]
+        items = [_row(Kind.VOTER_DOWN.value, name, "error", f"no answer from {name}", f"start {name}") for name in down]
         for one in await file_problems(client, cluster):
             items.append(_row(one["code"], "", "error" if one["is_urgent"] else "warning", one["detail"], one["fix"]))
         fix = "finish the upgrade of the voters" if getattr(error, "status", None) == 404 else "try again"

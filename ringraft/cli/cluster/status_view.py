@@ -10,6 +10,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
 from ringraft.cli.support.reasons import NODE_STATES
@@ -52,7 +53,7 @@ def health(seen: Answer) -> Iterator[Text]:
         yield _line("no quorum", "bold red", why + cause)
     elif not cluster["leader_id"]:
         yield _line("no leader", "bold red", "an election is in progress; writes are waiting")
-    elif overloaded := [one for one in shown if one["kind"] == "overloaded"]:
+    elif overloaded := [one for one in shown if one["kind"] == Kind.OVERLOADED]:
         shown.remove(overloaded[0])
         yield _line("overloaded", "bold red", _problem(overloaded[0]))
     elif shown and shown[0]["severity"] == "error":

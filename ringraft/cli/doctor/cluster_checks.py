@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import urlsplit
 
+from ringraft.base.problem_kinds import Kind
 from ringraft.cli.cluster.problems import problems_of
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS, exposure_finding
@@ -34,14 +35,27 @@ DIGEST_TRIES = 5
 """Attempts to compare the voters' state digests. Under load, the voters are rarely at the same log index."""
 CHECKS = {
     **dict.fromkeys(FILE_KINDS, "files"),
-    **dict.fromkeys(("workers_down", "worker_out_of_service", "no_worker"), "workers"),
-    "files_unchecked": "files", "disk_short": "files", "too_few_copies": "files", "store_failing": "store",
-    "voter_down": "quorum", "worker_unhealthy": "machine", "join_refused": "joins", "release_not_packed": "release",
-}  # fmt: skip
+    **dict.fromkeys((Kind.WORKERS_DOWN, Kind.WORKER_OUT_OF_SERVICE, Kind.NO_WORKER), "workers"),
+    Kind.FILES_UNCHECKED: "files",
+    Kind.DISK_SHORT: "files",
+    Kind.TOO_FEW_COPIES: "files",
+    Kind.STORE_FAILING: "store",
+    Kind.VOTER_DOWN: "quorum",
+    Kind.WORKER_UNHEALTHY: "machine",
+    Kind.JOIN_REFUSED: "joins",
+    Kind.RELEASE_NOT_PACKED: "release",
+}
 """The check under which each kind of problem is reported. Any other kind is a check of its own."""
 OF_CLUSTER = ("files", "pools", "quorum", "joins", "release")
 """The checks whose subject is always the cluster."""
-ONLY_WARNED = ("voter_down", "worker_out_of_service", "queue_full", "loop_failed", "loop_stuck", "quarantine")
+ONLY_WARNED = (
+    Kind.VOTER_DOWN,
+    Kind.WORKER_OUT_OF_SERVICE,
+    Kind.QUEUE_FULL,
+    Kind.LOOP_FAILED,
+    Kind.LOOP_STUCK,
+    Kind.QUARANTINE,
+)
 """Errors that do not change the exit code, because scripts rely on it for the cluster's own faults."""
 
 LESS_LOAD = "the voters are overloaded: stop some clients or workers, and run this again"
@@ -324,13 +338,13 @@ def _is_loopback(url: str) -> bool:
 def _listed(problems: Mapping[str, Any], cluster: Answer, answers: Sequence[Health]) -> Iterator[Finding]:
     """The leader's list, without the nodes that the quorum's line or their own ``/health`` has reported."""
     reported = {(f"{role}_unhealthy", one.node_id) for one in answers if one.failed for role in ("worker", "voter")}
-    reported |= {("store_failing", "") for one in answers if "store" in dict(one.failed)}
-    reported |= {("voter_down", row["node_id"]) for row in cluster["voters"] if not row.get("alive", True)}
-    if not any(one["kind"] in (*FILE_KINDS, "files_unchecked", "list_incomplete") for one in problems["items"]):
+    reported |= {(Kind.STORE_FAILING, "") for one in answers if "store" in dict(one.failed)}
+    reported |= {(Kind.VOTER_DOWN, row["node_id"]) for row in cluster["voters"] if not row.get("alive", True)}
+    if not any(one["kind"] in (*FILE_KINDS, Kind.FILES_UNCHECKED, "list_incomplete") for one in problems["items"]):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems["items"]:
         kind = one["kind"]
-        if kind == "pool_waiting":
+        if kind == Kind.POOL_WAITING:
             yield ok("pools", "cluster", one["cause"])
         elif (kind, one["subject"]) not in reported:
             check = "pools" if kind.startswith("pool_") else CHECKS.get(kind, kind.replace("_", " "))
