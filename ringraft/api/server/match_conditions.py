@@ -26,6 +26,8 @@ from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.results import model_of
 
+WORK_TYPES: Final = (*MATCH_TYPES, TRAINING)
+"""Those of the items that are matches, or that start one."""
 NAMES_SHOWN: Final = 3
 USE_BOARDS: Final = "if that changes the rules, name each set of rules under boards in game.yaml"
 
@@ -164,7 +166,7 @@ def still_rated(found: Departure, variant: str, item: str) -> str:
 
 def item_warnings(tables: Tables, new: NewItem) -> list[str]:
     """For an item that was just added or scheduled. A batch repeats them for its similar items, so they have no id."""
-    if not new.class_key or new.work_type not in (*MATCH_TYPES, TRAINING):
+    if not new.class_key or new.work_type not in WORK_TYPES:
         return []
     config = unpacked_map(new.config)
     if new.work_type == TRAINING:

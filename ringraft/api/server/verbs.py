@@ -272,7 +272,8 @@ class Submission:
             config = self._merged_config(body, config)
         config, key = variants.of_item(self.tables(), config, work_type)
         config = self.with_models(body, config, key, pointer, faults)
-        config = self.with_run_params(body, config, key) if key and not is_follow_up else config
+        if WORK_TYPE_ALIASES.get(work_type, work_type) in match_conditions.WORK_TYPES and not is_follow_up:
+            config = self.with_run_params(body, config, key)
         if find("strict"):
             found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
@@ -358,8 +359,8 @@ class Submission:
         return [*map(item_warnings.as_text, faults)] if faults else []
 
     def _lineage_warnings(self, added: Added, body: Body) -> list[str]:
-        is_stage = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) in STAGE_TYPES
-        if not is_stage or (tables := self.tables()) is None:
+        work_type = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"])
+        if work_type not in match_conditions.WORK_TYPES or (tables := self.tables()) is None:
             return []
         item = tables.item(added["work_id"])
         unequal = [] if item is None else match_conditions.item_warnings(tables, item.spec.new)
