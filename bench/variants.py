@@ -1,0 +1,173 @@
+"""Trains all variants of examples/discs through a killed leader, and checks the ratings by matches outside ringraft.
+
+    python -m bench.variants                    6 generations on each board with 2, 3 and 4 players
+    python -m bench.variants --game discs.hex7  only one board
+
+The leader is killed once a third of the models are trained. Afterwards the example's match.py plays each run's first
+model against the anchor, and its best model against both. This file turns those results into Elo by its own arithmetic.
+``z`` is the difference from ringraft's figure, in standard errors of the two together.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import math
+import secrets
+import statistics
+import subprocess
+import sys
+import tempfile
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from rich.console import Console
+
+from bench.cluster import plan_nodes, run_command
+from chaos.live.processes import Nodes
+from chaos.machine import machine_line
+from ringraft.client import Client
+from ringraft.games import manifest
+from ringraft.responses.ratings import Interval, RunSummary
+
+GAME = Path(__file__).parents[1] / "examples" / "discs"
+ANCHOR, ANCHOR_ELO = "random", 400
+Z_95 = 1.96
+GENERATION_S_MAX = 600
+POLL_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    elo: float
+    error: float
+    """Half of the 95 % interval."""
+
+    def __str__(self) -> str:
+        return f"{self.elo:+5.0f} ± {self.error:3.0f}"
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    variant: str
+    verdict: str
+    pair: str
+    inside: Estimate
+    outside: Estimate
+
+    @property
+    def z(self) -> float:
+        return Z_95 * (self.inside.elo - self.outside.elo) / math.hypot(self.inside.error, self.outside.error)
+
+
+def estimate_elo(shares: list[float], players: int) -> Estimate:
+    """Return a candidate's lead from its share of each game's first place, with one seat against all others."""
+    # Half a won and half a lost game keep a clean sweep finite.
+    score = (sum(shares) + 0.5) / (len(shares) + 1)
+    error = statistics.pstdev([*shares, 0, 1]) / math.sqrt(len(shares))
+    elo = 400 * math.log10((players - 1) * score / (1 - score))
+    return Estimate(elo, Z_95 * 400 / math.log(10) * error / (score * (1 - score)))
+
+
+def play_outside(variant: str, candidate: str, opponent: str, games: int, seed: int) -> Estimate:
+    board, _, suffix = variant.partition(".")[2].rpartition("_")
+    players = int(suffix.removesuffix("p"))
+    params = manifest.load(GAME).on_board(board).params
+    options = f"--shape {params['shape']} --size {params['size']} --players {players} --games {games} --seed {seed}"
+    command = [sys.executable, "-B", str(GAME / "match.py"), candidate, opponent, *options.split()]
+    result = json.loads(subprocess.check_output(command, env={"OMP_NUM_THREADS": "1"}))
+    shares = [1.0] * result["wins"] + [0.0] * result["losses"]
+    for winners, count in result["shared"].items():
+        shares += [1 / int(winners)] * count
+    return estimate_elo(shares, players)
+
+
+async def train(cluster: Nodes, client: Client, generations: int) -> list[RunSummary]:
+    """Wait until all loops are done, and kill the leader on the way."""
+    is_killed = False
+    while True:
+        runs: list[RunSummary] = (await client.get("/training/runs"))["items"]
+        if stopped := [run["config"] for run in runs if run["state"] in ("failed", "paused")]:
+            raise SystemExit(f"{stopped[0]} has stopped: {await client.get('/problems')}")
+        is_done = bool(runs) and all(run["state"] == "done" for run in runs)
+        if is_done and is_killed:
+            return runs
+        if is_done:
+            raise SystemExit("the loops ended before the leader was killed; train more generations")
+        if not is_killed and runs and 3 * sum(run["generations"] for run in runs) >= generations * len(runs):
+            if leader := (await client.get("/health"))["leader_id"]:
+                await cluster.kill([leader])
+                is_killed = True
+        await asyncio.sleep(POLL_S)
+
+
+async def compare(client: Client, variant: str, directory: Path, games: int) -> list[Comparison]:
+    progress = await client.get("/training/progress", params={"config": variant})
+    first = progress["models"][0]
+    [best] = [model for model in progress["models"] if model["model"] == progress["best"]]
+    for model in (first, best):
+        content = bytearray()
+        await client.download(f"/data/file/{model['model']}", content.extend)
+        (directory / model["model"]).write_bytes(content)
+    first_file, best_file = str(directory / first["model"]), str(directory / best["model"])
+    pairs = [(f"1 over {ANCHOR}", first_file, ANCHOR, Estimate(first["elo"] - ANCHOR_ELO, first["error"]))]
+    if best is not first:
+        number = best["generation"]
+        names = {"first": f"{variant}@1", "second": f"{variant}@{number}"}
+        gain: Interval = (await client.get("/training/difference", params=names))["difference"]
+        pairs += [
+            (f"{number} over {ANCHOR}", best_file, ANCHOR, Estimate(best["elo"] - ANCHOR_ELO, best["error"])),
+            (f"{number} over 1", best_file, first_file, Estimate(gain["value"], (gain["high"] - gain["low"]) / 2)),
+        ]
+    comparisons = []
+    for seed, (pair, candidate, opponent, inside) in enumerate(pairs):
+        outside = await asyncio.to_thread(play_outside, variant, candidate, opponent, games, seed)
+        comparisons.append(Comparison(variant, progress["verdict"]["answer"], pair, inside, outside))
+    return comparisons
+
+
+async def measure(directory: Path, options: argparse.Namespace) -> list[Comparison]:
+    secret = directory / "secret"
+    secret.touch(0o600)
+    secret.write_text(token := secrets.token_hex(24))
+    cluster = plan_nodes(directory, 3, 2, secret, {"worker.slots": "2", "worker.allow_code": "true"})
+    async with cluster.running(), Client(cluster.urls, token=token, timeout_s=120) as client:
+        target = ("--addr", ",".join(cluster.urls), "--token-file", str(secret))
+        await run_command("game", "add", str(GAME), *target)
+        settings = (f"generations={options.generations}", f"seed={options.seed}")
+        await run_command("loop", "start", options.game, "--all-variants", *settings, *target)
+        async with asyncio.timeout(GENERATION_S_MAX * options.generations):
+            runs = await train(cluster, client, options.generations)
+        comparisons = []
+        for run in runs:
+            comparisons += await compare(client, run["config"], directory, options.games)
+        return comparisons
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--game", default="discs", help="or one of its boards")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--generations", type=int, default=6)
+    parser.add_argument("--games", type=int, default=2400, help="of each match outside ringraft")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    if min(options.generations, options.games) < 2:
+        parser.error("each number must be 2 or more")
+    with Console(stderr=True).status("training"), tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
+        comparisons = asyncio.run(measure(Path(directory), options))
+    if options.json:
+        rows = [{**asdict(row), "z": row.z} for row in comparisons]
+        print(json.dumps({"machine": machine_line(), **vars(options), "comparisons": rows}))
+        return
+    print(machine_line())
+    print(f"{'variant':17} {'verdict':13} {'generation':14} {'ringraft':11}  {'outside':11}      z")
+    for row in comparisons:
+        print(f"{row.variant:17} {row.verdict:13} {row.pair:14} {row.inside}  {row.outside}  {row.z:+5.1f}")
+    agreeing = sum(abs(row.z) <= Z_95 for row in comparisons)
+    print(f"{agreeing} of {len(comparisons)} agree within their 95% intervals")
+
+
+if __name__ == "__main__":
+    main()
