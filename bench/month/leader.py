@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 
 import msgpack
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.api.training.games import registration
 from ringraft.auth.principals import ADMIN
 from ringraft.base.topics import DEFAULT_TOPICS

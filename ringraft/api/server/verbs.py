@@ -12,15 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from ringraft.api.server import (
-    item_warnings,
-    lineage_warnings,
-    match_conditions,
-    model_names,
-    run_items,
-    strictjson,
-    variants,
-)
+from ringraft.api.games import item_warnings, lineage_warnings, match_conditions, model_names, variants
+from ringraft.api.server import run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched

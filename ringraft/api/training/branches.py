@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.server import game_catalog, model_names
+from ringraft.api.games import game_catalog, model_names
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files

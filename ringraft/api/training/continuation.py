@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Container, Mapping
 from typing import Any
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.api.training.branches import fork_point
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field

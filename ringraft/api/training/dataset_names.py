@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.api.server import game_catalog, variants
+from ringraft.api.games import game_catalog, variants
+from ringraft.api.games.variants import NAMES_SHOWN
 from ringraft.api.server.route import Call
-from ringraft.api.server.variants import NAMES_SHOWN
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.state.records import DatasetRecord

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import cast
 
 from ringraft.api.files.check import FILE_CHECK
-from ringraft.api.server import lineage_warnings
+from ringraft.api.games import lineage_warnings
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route

@@ -10,7 +10,7 @@ import re
 import sqlite3
 from typing import Final
 
-from ringraft.api.server import game_catalog, model_names, variants
+from ringraft.api.games import game_catalog, model_names, variants
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING

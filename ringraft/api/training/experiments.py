@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of

@@ -6,7 +6,7 @@ import asyncio
 from bisect import bisect_left
 from typing import Final
 
-from ringraft.api.server import variants
+from ringraft.api.games import variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem

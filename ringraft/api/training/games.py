@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, variants
+from ringraft.api.games import game_catalog, variants
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route

@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from ringraft.api.server import model_names, variants
+from ringraft.api.games import model_names, variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import generations
 from ringraft.api.training.progress import line_of, lines_of

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.server import variants
+from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.query import PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route

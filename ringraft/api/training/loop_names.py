@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
 from ringraft.auth.problems import Problem
 from ringraft.base.run_name import RunName

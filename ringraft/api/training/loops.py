@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import msgpack
 
-from ringraft.api.server import game_catalog, lineage_warnings, variants
+from ringraft.api.games import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route

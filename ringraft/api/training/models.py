@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.server import lineage_warnings, model_names, variants
+from ringraft.api.games import lineage_warnings, model_names, variants
 from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb

@@ -12,15 +12,15 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from ringraft.api.server import game_catalog, match_conditions, model_names, variants
+from ringraft.api.games import game_catalog, match_conditions, model_names, variants
+from ringraft.api.games.item_warnings import missing_extra_hint
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import at_leader, commit, ensure_key
 from ringraft.api.server.query import PAGE_MAX, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.unrated_matches import exclude_if_unequal
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.work.routes import find_item
+from ringraft.api.work.unrated_matches import exclude_if_unequal
 from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 
-from ringraft.api.server import model_names, variants
+from ringraft.api.games import model_names, variants
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.usage import SPAN_MAX_S

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.server import model_names, variants
+from ringraft.api.games import model_names, variants
 from ringraft.api.server import rfc3339 as times
 from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit

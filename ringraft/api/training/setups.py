@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ringraft.api.server import variants
+from ringraft.api.games import variants
 from ringraft.api.server.route import Call
 from ringraft.api.work.routes import find_item
 from ringraft.auth.problems import Problem

@@ -5,21 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.server import (
-    game_catalog,
-    item_warnings,
-    lineage_warnings,
-    match_conditions,
-    model_names,
-    run_items,
-    variants,
-)
+from ringraft.api.games import game_catalog, item_warnings, lineage_warnings, match_conditions, model_names, variants
+from ringraft.api.server import run_items
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.unrated_matches import exclude_if_unequal
 from ringraft.api.server.verbs import Body, Submission, Verb
+from ringraft.api.work.unrated_matches import exclude_if_unequal
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import ATTEMPTS, REQUIREMENTS, TIMEOUT_S, WORK_TYPE_ALIASES, packed_requirements

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import cast
 
-from ringraft.api.server import variants
+from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb

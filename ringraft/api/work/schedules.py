@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from ringraft.api.server import match_conditions, model_names
+from ringraft.api.games import match_conditions, model_names
 from ringraft.api.server.bodies import item_object
 from ringraft.api.server.leader import commit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING

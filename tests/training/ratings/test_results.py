@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.api.server.game_catalog import with_players
+from ringraft.api.games.game_catalog import with_players
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
 from ringraft.training.history import result_table

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
 from ringraft.state.model import RUN_TYPE, NewItem

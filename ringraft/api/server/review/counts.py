@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.work_types import DEFAULT_GAMES

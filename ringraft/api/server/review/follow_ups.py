@@ -17,7 +17,8 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final
 
-from ringraft.api.server import game_catalog, strictjson
+from ringraft.api.games import game_catalog
+from ringraft.api.server import strictjson
 from ringraft.api.server.trust import HOW_TO_TRUST
 from ringraft.base.schema import Fault
 from ringraft.games.arguments import GAMES_MAX, PLAYERS_MAX

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.base.schema import shown
 from ringraft.games.arguments import MODEL_FIELDS
 from ringraft.games.description import Description, Params

@@ -6,7 +6,7 @@ import re
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, TypeVar, cast
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.auth.problems import Problem
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import shown

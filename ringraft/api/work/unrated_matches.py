@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.server import match_conditions
+from ringraft.api.games import match_conditions
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem

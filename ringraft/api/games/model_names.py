@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from ringraft.api.server import game_catalog
+from ringraft.api.games import game_catalog
 from ringraft.base.run_name import UNNAMED, RunName
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ringraft.api.server import game_catalog, variants
+from ringraft.api.games import game_catalog, variants
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.games.arguments import STAGES
