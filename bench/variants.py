@@ -147,7 +147,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> list[Comparis
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--game", default="discs", help="or one of its boards")
+    parser.add_argument("--game", default="discs", help="or one of its boards or variants")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--generations", type=int, default=6)
     parser.add_argument("--games", type=int, default=2400, help="of each match outside ringraft")

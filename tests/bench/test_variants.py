@@ -21,12 +21,12 @@ def test_shares_of_first_places_become_elo(players, shares, elo):
 async def test_each_variant_learns_and_its_gain_agrees_with_matches_played_outside(tmp_path):
     need_module("numpy")
     options = by_tier(
-        Namespace(game="discs.hex7", generations=2, games=600, seed=1),
+        Namespace(game="discs.hex7_4p", generations=3, games=600, seed=1),
         long=Namespace(game="discs", generations=6, games=2400, seed=1),
     )
     comparisons = await variants.measure(tmp_path, options)
-    assert len({row.variant for row in comparisons}) == by_tier(3, long=6)
+    assert len({row.variant for row in comparisons}) == by_tier(1, long=6)
     assert [row for row in comparisons if row.outside.elo < row.outside.error] == []
     # Over the anchor, the best model scores less than its two steps add up to, even outside. No scale fits all three.
     steps = [row for row in comparisons if "1" in row.pair.split()]
-    assert len(steps) >= by_tier(4, long=12) and [row for row in steps if abs(row.z) > 4] == []
+    assert len(steps) >= by_tier(2, long=12) and [row for row in steps if abs(row.z) > 4] == []
