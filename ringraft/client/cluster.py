@@ -234,12 +234,7 @@ class Client:
         """
         data = None if json is None else jsonlib.dumps(json, separators=(",", ":"), allow_nan=False).encode()
         repeatable = method in READS or key is not None or path.startswith(KEYED_PATHS)
-        headers: dict[str, str] = {}
-        if method not in READS:
-            headers["Idempotency-Key"] = key or self.new_key()
-        if data is not None:
-            headers["Content-Type"] = "application/json"
-        headers |= trace_headers(traced_request())
+        headers = self._headers_of(method, key, has_body=data is not None)
         query = f"?{urlencode(params)}" if params else ""
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + (self.timeout_s + wait_s if deadline_s is None else deadline_s)
@@ -286,6 +281,15 @@ class Client:
                     failure.outcome = "unknown"
                 raise failure
             await asyncio.sleep(pause_s)
+
+    def _headers_of(self, method: str, key: str | None, *, has_body: bool) -> dict[str, str]:
+        """The headers that all tries of a call share."""
+        headers: dict[str, str] = {}
+        if method not in READS:
+            headers["Idempotency-Key"] = key or self.new_key()
+        if has_body:
+            headers["Content-Type"] = "application/json"
+        return headers | trace_headers(traced_request())
 
     async def _find_node(self, deadline_s: float) -> None:
         """Switch to an address whose node answers, before a write that can be tried only once. Raises Unreachable.
