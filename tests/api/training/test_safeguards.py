@@ -146,6 +146,8 @@ async def test_a_typing_error_is_undone_and_told_once_and_a_fall_from_the_same_p
     assert toy.problems["rolled_back"].cause == Naming(f"to generation {good}", "params.width from 100 to 1")
     assert all(rule.selection.generations[0] > good for rule in run.tables.exclusions[KEY].rules)
     assert list(toy.told.values()) == ["rolled_back"]
+    [entry] = (await run.get("/admin/audit?role=cluster"))["items"]
+    assert (entry["by"], entry["detail"]) == ("on_collapse", Naming(toy.id, f"generation {good}"))
     toy.gain = -10
     await toy.collapse(good + LASTING + 1)
     assert toy.loop.state == "PAUSED" and len(toy.rollbacks) == 1 and not toy.wants_machines()
