@@ -65,7 +65,7 @@ class Review:
 
     async def submit(self, principal: Principal, command: Command, deadline_s: float) -> Outcome:
         """Review a report and propose it. Raises what ``Replica.submit`` raises."""
-        if (status := self._service.status()).role is not RaftRole.LEADER:
+        if (status := self._service.brief_status()).role is not RaftRole.LEADER:
             raise NotLeader(status.leader_id)
         loop, op = asyncio.get_running_loop(), command.op
         end_s, stranger = loop.time() + deadline_s, is_stranger(self._tables, principal)
