@@ -262,6 +262,8 @@ def _summary(report: Report) -> list[str]:
         counts = Counter(_outcome(one) for one in history)
         outcomes = ", ".join(f"{times} {outcome}" for outcome, times in counts.items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
+    if gate := _gate_text(report):
+        lines.append(f"In the gate, {gate}.")
     if final := report.get("final"):
         opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
         lines.append(f"In the final match against {opponent}, the best {record_text(final)}.")
