@@ -92,7 +92,8 @@ def doubted_gates(case: Case, items: Items) -> int:
         shares: dict[str, Tally] = {}
         for at in range(first, first + case.gate_items):
             name = str(gates.worker[at])
-            shares[name] = shares.get(name, Tally()) + Tally(*map(int, gates.counts[at]))
+            wins, draws, losses = map(int, gates.counts[at])
+            shares[name] = shares.get(name, Tally()) + Tally(wins, draws, losses)
         known = {name: Share(tally, 0) for name, tally in shares.items()}
         found = checked(sum(shares.values(), Tally()), known, {}, compare=True)
         count += bool(found.set_aside) or found.is_disputed

@@ -11,6 +11,7 @@ SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
 PLAY = 'sleep 0.2; echo "$1 $2" > "$3/games"'
 TRAIN = 'echo "good $1" > "$2/model"'
 MATCH = """grep -q bad "$1" "$2" 2>/dev/null && echo cannot read the model >&2 && exit 1
+[ "$1" = "$2" ] && echo "{\\"wins\\": 0, \\"draws\\": $3, \\"losses\\": 0}" && exit
 echo "{\\"wins\\": $3, \\"draws\\": 0, \\"losses\\": 0}"
 """
 SMALL = ("num_games=4", "games_per_item=2", "judge_games=2")

@@ -9,11 +9,12 @@ from chaos.live.webhook import webhook
 from tests.integration.loops import SECRET, SECURED, Loops
 from tests.waiting import eventually
 
+EVEN = '[ "$1" = "$2" ] && echo "{\\"wins\\": 0, \\"draws\\": $3, \\"losses\\": 0}" && exit\n'
 GOOD = {
     "selfplay": ('[ -z "$1" ] || cat "$1" >/dev/null; echo "$2" >"$3/games"', "{model}", "{seed}", "{out}"),
     "train": ('cat "$1"/* >"$2/model"; echo "{\\"loss\\": $3}"', "{files_dir}", "{out}", "{params.loss}"),
     "match": (
-        'cat "$1" "$2" >/dev/null 2>&1; echo "{\\"wins\\": $3, \\"draws\\": 0, \\"losses\\": 0}"',
+        'cat "$1" "$2" >/dev/null 2>&1\n' + EVEN + 'echo "{\\"wins\\": $3, \\"draws\\": 0, \\"losses\\": 0}"',
         *("{candidate}", "{opponent}", "{num_games}"),
     ),
 }
@@ -25,7 +26,8 @@ COUNTING = GOOD | {
     ),
     "match": (
         'read a _ <"$1"; read b _ <"$2"; won=$((${a:-0} > ${b:-0} ? $3 : 0))\n'
-        'echo "{\\"wins\\": $won, \\"draws\\": 0, \\"losses\\": $(($3 - won))}"',
+        + EVEN
+        + 'echo "{\\"wins\\": $won, \\"draws\\": 0, \\"losses\\": $(($3 - won))}"',
         *GOOD["match"][1:],
     ),
 }
