@@ -75,7 +75,7 @@ def _check_limits(game: ViewerGame) -> None:
 def _check_hex_grid(game: ViewerGame) -> None:
     """Raises ValueError. A hex cell is two characters wide, and each row is shifted by one against the row above."""
     for number, position in enumerate(game["moves"]):
-        offsets = set()
+        offsets: set[int] = set()
         for line, row in enumerate(position["board"]):
             offsets.update((line + column) % 2 for column, character in enumerate(row) if character != " ")
         if len(offsets) > 1:
