@@ -42,7 +42,8 @@ case $stage in
 selfplay) printf '%-{GAMES_BYTES}s' "$name" > "$out/games" ;;
 train) printf "%-${{MODEL_BYTES}}s" "$name" > "$out/model" ;;
 match)
-    for ((game = wins = 0; game < games; game++)); do wins=$((wins + (RANDOM % 100 < 75))); done
+    if cmp -s "$1" "$2"; then chance=50; else chance=75; fi
+    for ((game = wins = 0; game < games; game++)); do wins=$((wins + (RANDOM % 100 < chance))); done
     echo "{{\\"wins\\": $wins, \\"draws\\": 0, \\"losses\\": $((games - wins))}}" ;;
 esac
 echo "$name $EPOCHREALTIME" >> "$JOURNAL"
@@ -57,7 +58,7 @@ ARGUMENTS: Final = {
 def write(
     directory: Path, journal: Path, *, item_s: float, model_bytes: int, prints: bool, tuning_s: float, hang_percent: int
 ) -> None:
-    """Create the game's directory. A candidate wins three games of four."""
+    """Create the game's directory. A candidate wins three games of four, and half of those against itself."""
     directory.mkdir()
     journal.touch()
     (directory / "stage.sh").write_text(SCRIPT)
