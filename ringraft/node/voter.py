@@ -141,12 +141,7 @@ class Voter:
         self._limits = settings.limits()
         self._campaign = settings.campaign
         self.archive = Archive(data_dir / ARCHIVE_FILE, render_body=render_body, derived=archive_tables.TABLES)
-        self.results = Results(
-            self.archive,
-            self._anchor_of,
-            lambda: set_aside(self.replica.machine.tables),
-            lambda variant: excluded_results(self.replica.machine.tables, variant),
-        )
+        self.results = self._make_results()
         self.backlog = Backlog(
             self.archive,
             state=lambda: self.replica.machine,
@@ -174,6 +169,14 @@ class Voter:
         self.pools = self._make_pools(settings.scaling, own.address, join_target)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
         self._listen()
+
+    def _make_results(self) -> Results:
+        return Results(
+            self.archive,
+            self._anchor_of,
+            lambda: set_aside(self.replica.machine.tables),
+            lambda variant: excluded_results(self.replica.machine.tables, variant),
+        )
 
     def _listen(self) -> None:
         """Tell the parts that follow the log of each applied entry."""
