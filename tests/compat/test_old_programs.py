@@ -24,6 +24,7 @@ ECHO = {"echo": {"command": ["sh", "-c", 'cat > "$RINGRAFT_RESULT_FILE"']}}
 CLIENT = """
 import json, os, pathlib, sys
 import ringraft
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.client import SyncQueue
 
 directory, wait_s = pathlib.Path(sys.argv[1]), float(sys.argv[2])
@@ -133,7 +134,8 @@ def test_every_release_saves_a_backup_that_todays_restores_whole(cluster, loop, 
     saved = json.loads(cluster.cli("backup", "create", path, *files, "--json", release=release).stdout)
     with closing(WithOldPrograms(tmp_path / "copy", voters=1)) as copy:
         place = ("--data-dir", copy.directory / "n1", "--node-id", "n1", "--peers", copy.peers)
-        assert "archived item" in cluster.cli("backup", "restore", path, *place, release=release, code=1).stderr
+        refusal = f"has command version {COMMAND_VERSION}" if release in since("0.5.0") else "archived item"
+        assert refusal in cluster.cli("backup", "restore", path, *place, release=release, code=1).stderr
         assert not (copy.directory / "n1").exists(), "the wrapper's own state must never start a cluster"
 
         # With --files, this fails if the old release has left out a file that the real state needs.
