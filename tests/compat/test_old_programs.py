@@ -11,6 +11,7 @@ from contextlib import closing
 import pytest
 
 from chaos.live.builds import LAST_RELEASE, NO_HISTORY, has_history, release_code
+from ringraft.state.model import COMMAND_VERSION
 from tests import forking
 from tests.compat.releases import RELEASES, since
 from tests.integration.cluster import Process
@@ -24,7 +25,6 @@ ECHO = {"echo": {"command": ["sh", "-c", 'cat > "$RINGRAFT_RESULT_FILE"']}}
 CLIENT = """
 import json, os, pathlib, sys
 import ringraft
-from ringraft.state.model import COMMAND_VERSION
 from ringraft.client import SyncQueue
 
 directory, wait_s = pathlib.Path(sys.argv[1]), float(sys.argv[2])
