@@ -33,6 +33,7 @@ from ringraft.duties.game_ages import GameAges, digest_of, write_digest
 from ringraft.duties.retention import Retention
 from ringraft.state.records import GamesPageRecord, VolumeRecord
 from ringraft.state.training import pages
+from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import VOLUME_PAGES_MAX, Summing
 
 T = TypeVar("T")
@@ -71,12 +72,12 @@ def pages_of(first: int, end: int) -> Iterator[GamesPageRecord]:
         rows = (
             (number, 1, 1, ((name_of(number), FILE_BYTES),)) for number in range(start, min(end, start + PAGE_FILES))
         )
-        yield GamesPageRecord("g", start // PAGE_FILES, (start,) * 5, b"".join(map(msgpack.packb, rows)))
+        yield GamesPageRecord("g", start // PAGE_FILES, Totals(*[start] * 5), b"".join(map(msgpack.packb, rows)))
 
 
 def volume_bytes() -> tuple[int, float, float]:
     """The files in a full volume with origins, and for each the bytes of the volume and of its record's summary."""
-    chance, made, summing = random.Random(1), [GamesPageRecord("g", 0, (0,) * 5, b"")], Summing()
+    chance, made, summing = random.Random(1), [GamesPageRecord("g", 0, Totals(), b"")], Summing()
     for number in range(1 << 20):
         model = name_of(number // 6000)
         origin = pages.Origin(f"loop-1f3a9c2e-play-{9_000_000 + number}", f"cheap-{number % WORKERS:06x}", model, 1, 1)
@@ -87,7 +88,7 @@ def volume_bytes() -> tuple[int, float, float]:
         if not pages.takes(made[-1], one):
             if len(made) == VOLUME_PAGES_MAX:
                 break
-            made.append(GamesPageRecord("g", len(made), (number,) * 5, b""))
+            made.append(GamesPageRecord("g", len(made), Totals(*[number] * 5), b""))
         made[-1] = pages.with_item(made[-1], one)
         summing.add([one])
     return number, len(volume_files.packed(made)) / number, len(summing.packed()) / number
@@ -135,7 +136,9 @@ async def digests(ages: GameAges, directory: Path, end: int) -> list[VolumeRecor
     for first in range(0, end, size):
         last, path = min(end, first + size), directory / str(first)
         await asyncio.to_thread(write_digest, path, await digest_of(pages_of(first, last)))
-        found.append(VolumeRecord("g", len(found), name_of(first), (first,) * 5, (last,) * 5, first, last, b""))
+        found.append(
+            VolumeRecord("g", len(found), name_of(first), Totals(*[first] * 5), Totals(*[last] * 5), first, last, b"")
+        )
         ages.digests[name_of(first)] = path
     return found
 

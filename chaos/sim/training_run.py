@@ -168,11 +168,11 @@ def _line(by_name: Mapping[bytes, GenerationRecord], state: bytes) -> set[bytes]
 
 
 def _window_faults(tables: Tables, dataset: DatasetRecord, line: set[bytes]) -> Iterator[str]:
-    usable = {one.files[0][0] for _, one in datasets.kept(tables, dataset, 0, dataset.totals[0])}
+    usable = {one.files[0][0] for _, one in datasets.kept(tables, dataset, 0, dataset.totals.items)}
     unwanted = _unwanted(tables, dataset.key)
-    listed = Counter(one.origin.work_id for _, one in datasets.listed(tables, dataset, 0, dataset.totals[0]))
+    listed = Counter(one.origin.work_id for _, one in datasets.listed(tables, dataset, 0, dataset.totals.items))
     yield from (f"the games of {work_id} count twice in {dataset.key}" for work_id in listed if listed[work_id] > 1)
-    for _, played in datasets.listed(tables, dataset, 0, dataset.totals[0]):
+    for _, played in datasets.listed(tables, dataset, 0, dataset.totals.items):
         if ((file := played.files[0][0]) in usable) != (file[HALF:] in line and played.origin.node not in unwanted):
             where = "in" if file in usable else "out of"
             yield f"the games of {played.origin.work_id} are {where} the window of {dataset.key}"

@@ -15,14 +15,14 @@ from ringraft.data import whole_files
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.transfer import Transfers
 from ringraft.state.commands import OpenVolume
-from ringraft.state.model import Sums
 from ringraft.state.records import GamesPageRecord, VolumeRecord
+from ringraft.state.training.totals import Totals
 
 MAGIC: Final = b"ringraft-games 1\n"
 """It is followed by the compressed list of each page's number, totals, items and origins, in msgpack."""
 NAME: Final = FileName("games.volume")
 
-_decode = msgspec.msgpack.Decoder(list[tuple[int, Sums, bytes, bytes]]).decode
+_decode = msgspec.msgpack.Decoder(list[tuple[int, Totals, bytes, bytes]]).decode
 
 
 class VolumeFault(Exception):
@@ -33,7 +33,7 @@ def packed(pages: Sequence[GamesPageRecord]) -> bytes:
     return MAGIC + zlib.compress(msgspec.msgpack.encode(_fields(pages)))
 
 
-def _fields(pages: Sequence[GamesPageRecord]) -> tuple[tuple[int, Sums, bytes, bytes], ...]:
+def _fields(pages: Sequence[GamesPageRecord]) -> tuple[tuple[int, Totals, bytes, bytes], ...]:
     return tuple((one.number, one.before, one.items, one.origins) for one in pages)
 
 
@@ -62,7 +62,7 @@ class VolumeFiles:
             content = await whole_files.read(self._transfers, self._objects, volume.sha256.hex())
             return await asyncio.to_thread(unpacked, volume, content)
         except (VolumeFault, *whole_files.FAULTS) as fault:
-            which = f"the items of {volume.key} from position {volume.before[0]} to {volume.after[0]}"
+            which = f"the items of {volume.key} from position {volume.before.items} to {volume.after.items}"
             raise VolumeFault(f"{which} cannot be read: {fault}") from None
 
     async def opening(self, volume: VolumeRecord) -> OpenVolume:

@@ -53,7 +53,7 @@ def reserve_bytes(tables: Tables, spare_bytes: int, model_bytes: int) -> int:
     wanted = model_bytes
     if newest is not None:
         before = datasets.window_start(tables, newest, (0, items, 0))
-        wanted += newest.state_bytes + datasets.Totals(*newest.totals).since(before).size_bytes
+        wanted += newest.state_bytes + newest.totals.since(before).size_bytes
     return max(RESERVE_BYTES_MIN, min(spare_bytes, wanted))
 
 

@@ -136,13 +136,13 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
 
 
 def _window_of(tables: Tables, item: Item) -> _Window | None:
-    if (span := item.spec.new.span) is None:
+    if (span := datasets.span_of(item.spec.new)) is None:
         return None
     # A retry gets the window that the exclusions of then leave.
     renewed = item if item.state is COMPLETED else datasets.with_current_window(tables, item)
-    first = min(span[1][0], (renewed.spec.new.span or span)[1][0])
+    first = min(span.start.items, (datasets.span_of(renewed.spec.new) or span).start.items)
     by = f"older games in the window of item {item.spec.work_id}"
-    return _Window(first, span[2][0], OTHER if item.end else GAMES, by)
+    return _Window(first, span.end.items, OTHER if item.end else GAMES, by)
 
 
 def _kept_windows(tables: Tables, key: str) -> Iterator[_Window]:
@@ -153,11 +153,12 @@ def _kept_windows(tables: Tables, key: str) -> Iterator[_Window]:
     for run in (key, *datasets.trainers_on(tables, key)):
         for number in with_kept_window(tables, run):
             generation = tables.generations.get((run, number))
-            if generation is None or generation.span is None or generation.span[0] != dataset.born:
+            span = None if generation is None else datasets.span_of(generation)
+            if span is None or span.born != dataset.born:
                 continue
             later = tables.generations.get((run, number + OWN_GAMES_GENERATIONS))
-            first, end = generation.span[1][0], generation.span[2][0]
-            own_end = dataset.totals[0] if later is None else later.position
+            first, end = span.start.items, span.end.items
+            own_end = dataset.totals.items if later is None else later.position
             # Its own games count up to another window, because self-play may go on without any training.
             yield _Window(first, min(own_end, end + (end - first)), OTHER, f"generation {number} of {run}")
 
@@ -200,7 +201,7 @@ def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Itera
     dataset = tables.datasets.get(key)
     if dataset is None:
         return
-    default, end = datasets.default_size(tables), dataset.totals[0]
+    default, end = datasets.default_size(tables), dataset.totals.items
     first = min(datasets.window_start(tables, dataset, size).items for size in _sizes(tables, dataset) or {default})
     oldest = min(first, datasets.window_start(tables, dataset, default).items)
     windows = [
@@ -219,7 +220,7 @@ def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Itera
             flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
             files: tuple[list[str], list[str]] = ([], [])
             for number, played in enumerate(items_of(page)):
-                if window.first <= page.before[0] + number < window.end:
+                if window.first <= page.before.items + number < window.end:
                     files[flags[number] if flags else 0].extend(sha256.hex() for sha256, _ in played.files)
             yield Reference(window.kind, window.by, files[0])
             yield _possible(files[1])

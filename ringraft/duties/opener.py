@@ -58,7 +58,7 @@ class Opener(Duty):
         for number in due:
             volume = self._tables.volumes.get((key, number))
             if volume is not None and not is_all_excluded(volume, filter_of(self._tables, dataset)):
-                first, end = volume.before[0], volume.after[0]
+                first, end = volume.before.items, volume.after.items
                 if end > needed.first or needed.trainings_in(first, end):
                     continue
             await self._try(CloseVolume(key, number))

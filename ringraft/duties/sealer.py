@@ -87,7 +87,7 @@ class Sealer(Duty):
     async def _seal(self, dataset: DatasetRecord) -> bool:
         """Seal the dataset's oldest pages if that is due, and return whether it was done."""
         tables, key = self._tables, dataset.key
-        if volumes.sealable_end(tables, dataset, dataset.totals[0]) == dataset.first_page:
+        if volumes.sealable_end(tables, dataset, dataset.totals.items) == dataset.first_page:
             return False
         needed = await needed_of(tables, key)
         if (known := tables.datasets.get(key)) is None:
@@ -100,13 +100,13 @@ class Sealer(Duty):
                 names = listed(needed.trainings_in(0, needed.first))
                 raise VolumeFault(f"the windows of {names} hold too many of them, until they have run or are cancelled")
             return False
-        end_position, summing = tables.game_pages[key, end].before[0], volumes.Summing()
+        end_position, summing = tables.game_pages[key, end].before.items, volumes.Summing()
         for page in pages:
             summing.add(items_of(page))
             await asyncio.sleep(0)
         sha256 = await self._store.write(pages, needs_other=len(tables.voters) > 1)
         needed = await needed_of(self._tables, key)  # An exclusion may have moved a window meanwhile.
-        stays_open = bool(needed.trainings_in(pages[0].before[0], end_position))
+        stays_open = bool(needed.trainings_in(pages[0].before.items, end_position))
         if needed.first < end_position or (stays_open and not may_stay_open):
             return False
         last = rows_of(pages[-1])[-1]

@@ -182,7 +182,7 @@ def unpromoted_s(tables: Tables) -> float:
     found = [0.0]
     for name, campaign in tables.campaigns.items():
         order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
-        if order.games is None or campaign.state != ACTIVE or newest_wall_ms is None:
+        if not order.is_training or campaign.state != ACTIVE or newest_wall_ms is None:
             continue
         # A campaign with ``judge: null`` never promotes.
         if unpacked(order.config).get("judge", {}) is not None:
@@ -195,7 +195,7 @@ def unpromoted_s(tables: Tables) -> float:
 def _sizes(files: FileReplicator, tables: Tables) -> dict[str, float]:
     """What grows with the number of files."""
     sizes = {
-        "dataset_listed_files": sum(one.totals[3] - unlisted(tables, one).files for one in tables.datasets.values()),
+        "dataset_listed_files": sum(one.totals.files - unlisted(tables, one).files for one in tables.datasets.values()),
         "dataset_volumes": len(tables.volumes),
     }
     if files.leads():

@@ -80,7 +80,7 @@ def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:
 def older_games(tables: Tables, fault: str | None) -> Iterator[Problem]:
     """``fault`` is why the leader cannot write or read a volume."""
     limit = tables.limits.listed_files_max
-    listed_by = {key: one.totals[3] - unlisted(tables, one).files for key, one in tables.datasets.items()}
+    listed_by = {key: one.totals.files - unlisted(tables, one).files for key, one in tables.datasets.items()}
     for key in [key for key, count in listed_by.items() if count > limit + UNSEALED_FILES_MAX // 2][:1]:
         why = fault or "a window reaches that far back"
         cause = (

@@ -141,7 +141,7 @@ def _games_excluded(training: Training) -> Problem | None:
     tables, dataset = training.tables, training.tables.datasets.get(training.key)
     if not training.is_running or dataset is None or not (rules := rules_of(tables, training.key)):
         return None
-    end, newest_ms = dataset.totals[0], max(one.wall_ms for one in rules)
+    end, newest_ms = dataset.totals.items, max(one.wall_ms for one in rules)
     newest, covered = list(listed(tables, dataset, max(0, end - EXCLUDED_MIN), end)), filter_of(tables, dataset)
     if len(newest) < EXCLUDED_MIN or not all(one[1].wall_ms > newest_ms and covered.excludes(*one) for one in newest):
         return None

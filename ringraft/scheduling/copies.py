@@ -23,7 +23,7 @@ from ringraft.state.queue.scheduling.kept import is_well, narrowed
 from ringraft.state.queue.scheduling.policy import is_drained, is_quarantined, room_for
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
-from ringraft.state.training.campaigns import is_awaited
+from ringraft.state.training.campaign_workers import is_awaited
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.runs import SELFPLAY, Size, size_of

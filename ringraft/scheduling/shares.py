@@ -67,7 +67,7 @@ def _sources(tables: Tables) -> dict[tuple[str, str], dict[str, Rival]]:
         if campaign.state == ACTIVE:
             add(name, key_of(campaign.order), campaign.order.work_type, campaign.order.share)
     for name, loop in tables.loops.items():
-        if loop.state == ACTIVE and loop.order is None:
+        if loop.state == ACTIVE and not loop.is_endless:
             for work_type in STAGES:
                 add(name, loop.key, work_type, 1)
     return sources

@@ -92,7 +92,7 @@ def sequence(inner: FieldCodec) -> FieldCodec:
 
 def _pair(inner: list[FieldCodec], kind: type[Any] = tuple) -> FieldCodec:
     def encode(value: Any) -> Any:
-        if type(value) is not kind or len(value) != len(inner):
+        if not isinstance(value, kind) or len(value) != len(inner):
             raise CodecError(f"{value!r:.80} cannot be written as a {kind.__name__} of {len(inner)}")
         return [one.encode(part) for one, part in zip(inner, value, strict=True)]
 

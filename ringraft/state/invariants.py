@@ -30,11 +30,12 @@ from ringraft.state.records import ClassKey, Item, class_of_shape
 from ringraft.state.tables import Tables, reindex
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import class_of
-from ringraft.state.training.datasets import Totals, kept, listed
+from ringraft.state.training.datasets import kept, listed
 from ringraft.state.training.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.training.decide.promotion import CONFIGS_MAX
 from ringraft.state.training.exclusions import distrusted, filter_of, rules_of
 from ringraft.state.training.loops import live_items
+from ringraft.state.training.totals import Totals
 
 
 def check(machine: StateMachine) -> None:
@@ -311,13 +312,13 @@ def check_datasets(tables: Tables) -> None:
     assert sealed == tables.volumes.keys(), "datasets and their volumes do not match"
     for key, dataset in tables.datasets.items():
         if rules := filter_of(tables, dataset):
-            left = [one for one in listed(tables, dataset, 0, dataset.totals[0]) if not rules.excludes(*one)]
-            assert left == list(kept(tables, dataset, 0, dataset.totals[0])), f"the filter of {key} is out of date"
+            left = [one for one in listed(tables, dataset, 0, dataset.totals.items) if not rules.excludes(*one)]
+            assert left == list(kept(tables, dataset, 0, dataset.totals.items)), f"the filter of {key} is out of date"
             own = [one.selection for one in rules_of(tables, key)]
             assert list(rules.selections) == own + distrusted(tables), f"the filter of {key} has other rules"
-        starts = [Totals(*tables.game_pages[key, n].before) for n in range(dataset.first_page, dataset.end_page)]
+        starts = [tables.game_pages[key, n].before for n in range(dataset.first_page, dataset.end_page)]
         totals, next_ms, seen = starts[0] if starts else Totals(), 0, set()
-        for position, one in listed(tables, dataset, totals.items, dataset.totals[0]):
+        for position, one in listed(tables, dataset, totals.items, dataset.totals.items):
             assert position == totals.items and one.wall_ms >= next_ms, f"item {position} of {key} is out of order"
             seen.add(totals)
             totals, next_ms = totals.plus(one), one.wall_ms + len(one.files)
@@ -355,7 +356,7 @@ def check_loops(tables: Tables) -> None:
     for name, loop in tables.loops.items():
         live = live_items(tables, name)
         assert not loop.is_held or not any(item.is_ready for item in live), f"{name} is held but has ready items"
-        has_driver = loop.order is not None or any(item.spec.id == loop.step for item in live)
+        has_driver = loop.is_endless or any(item.spec.id == loop.step for item in live)
         assert loop.has_ended or has_driver, f"{name} has not ended, but has no unfinished step"
 
 
@@ -365,7 +366,7 @@ def check_campaigns(tables: Tables) -> None:
     assert len(tables.campaigns) <= tables.limits.campaigns_max or not tables.is_configured, "too many campaigns"
     is_open, done = dict.fromkeys(tables.campaigns, 0), dict.fromkeys(tables.campaigns, 0)
     for item in tables.items.values():
-        name, born, units = item.spec.minted or ("", 0, 0)
+        name, born, units = item.spec.campaign or ("", 0, 0)
         if name not in tables.campaigns or tables.campaigns[name].born != born:
             continue
         assert units > 0, f"{item.spec.work_id} is a campaign item with no units of work"

@@ -145,8 +145,14 @@ POSITIONAL: set[type[Any]] = set()
 
 
 def positional(kind: type[T]) -> type[T]:
-    """Declare a named tuple that is stored as a plain tuple. Its names are not stored, and it can gain no field."""
+    """Declare a named tuple that is stored as a plain tuple. Its names are not stored, and it can gain no field.
+
+    One with defaults also prints as a plain tuple, which is how the released schemas list it as a field's default.
+    """
     POSITIONAL.add(kind)
+    named: Any = kind
+    if named._field_defaults:
+        named.__repr__ = tuple.__repr__
     return kind
 
 
@@ -245,11 +251,11 @@ AVOIDED_NODES_MAX = 16
 WindowSize = tuple[int, int, int]
 """The (games, items, files) that a window holds at least."""
 
-Sums = tuple[int, int, int, int, int]
-"""(items, games, rows, files, bytes), as ``pages.Totals`` is stored."""
+StoredTotals = tuple[int, int, int, int, int]
+"""A ``training.totals.Totals`` in an item or a command."""
 
-Span = tuple[int, Sums, Sums]
-"""A fixed window: ``DatasetRecord.born``, and the dataset's totals before the window and at its end."""
+StoredSpan = tuple[int, StoredTotals, StoredTotals]
+"""A ``training.totals.Span``. Read it with ``datasets.span_of`` or ``datasets.fixed_window``."""
 
 
 class Purpose(StrEnum):
@@ -327,11 +333,11 @@ class NewItem:
     """The experiment whose games and models the item uses and adds to; empty for those of its variant."""
     window: Annotated[WindowSize | None, Since(7)] = None
     """For a training: the size of its window."""
-    span: Annotated[Span | None, Since(7)] = None
+    span: Annotated[StoredSpan | None, Since(7)] = None
     """The window as it was when the item was added. Only the state machine sets it."""
     has_state: Annotated[bool, Since(7)] = False
     """Whether it is a training that continues the trainer's state of its dataset. It is set together with ``game``."""
-    left_out: Annotated[Sums | None, Since(8)] = None
+    left_out: Annotated[StoredTotals | None, Since(8)] = None
     """The sums over the excluded items within ``span``. Both are renewed at a grant if the exclusions have changed."""
     avoided_nodes: Annotated[tuple[str, ...], Since(8)] = ()
     """Sorted lower-case ids of workers that get the item only if no other one does, as after a failure on them."""
@@ -488,13 +494,22 @@ class Applied:
     events: tuple[Event, ...]
 
 
-Traffic = tuple[int, int, int, int]
-"""(bytes in, bytes out, billionths of a dollar, the bytes that had a price)."""
-NO_TRAFFIC: Traffic = (0, 0, 0, 0)
+@positional
+class Traffic(NamedTuple):
+    """The files that a node, a machine, a pool or a loop has transferred."""
+
+    in_bytes: int = 0
+    out_bytes: int = 0
+    billionths: int = 0
+    """What they have cost, in billionths of a dollar."""
+    priced_bytes: int = 0
+    """The bytes, in and out, that had a price."""
+
+
+NO_TRAFFIC = Traffic()
 TRAFFIC_MAX = 1 << 62
 
 
 def traffic_sum(*parts: Traffic) -> Traffic:
     """The sum, within what the log can encode."""
-    in_bytes, out_bytes, billionths, priced = (min(TRAFFIC_MAX, sum(each)) for each in zip(*parts, strict=True))
-    return in_bytes, out_bytes, billionths, priced
+    return Traffic._make(min(TRAFFIC_MAX, sum(values)) for values in zip(*parts, strict=True))

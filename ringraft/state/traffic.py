@@ -31,8 +31,8 @@ def note(tables: Tables, op: NoteTraffic, at: EntryContext) -> Decision | Reject
     prices = None if machine is None else machine.traffic_prices
     if machine is not None and prices is not None:
         most = PRICED_BYTES_PER_MS_MAX * (at.wall_ms - machine.requested_wall_ms)
-        in_bytes = max(0, min(in_bytes, most - machine.traffic[0]))
-        out_bytes = max(0, min(out_bytes, most - machine.traffic[1]))
+        in_bytes = max(0, min(in_bytes, most - machine.traffic.in_bytes))
+        out_bytes = max(0, min(out_bytes, most - machine.traffic.out_bytes))
     more = _priced(in_bytes, out_bytes, prices)
     total = traffic_sum(NO_TRAFFIC if known is None else known.traffic, more)
     records: dict[RecordId, Any] = {("traffic", name): TrafficRecord(name, op.report, total)}
@@ -41,13 +41,15 @@ def note(tables: Tables, op: NoteTraffic, at: EntryContext) -> Decision | Reject
     for loop_id, loop_in, loop_out in op.loops:
         if (usage := records.get(("usage", loop_id)) or tables.loop_usage.get(loop_id)) is not None:
             share = _priced(min(loop_in, in_bytes), min(loop_out, out_bytes), prices)
-            in_bytes, out_bytes = in_bytes - share[0], out_bytes - share[1]
+            in_bytes, out_bytes = in_bytes - share.in_bytes, out_bytes - share.out_bytes
             records["usage", loop_id] = replace(usage, traffic=traffic_sum(usage.traffic, share))
     return Decision(Done({"status": "added"}), records=records)
 
 
 def _priced(in_bytes: int, out_bytes: int, prices: tuple[int, int] | None) -> Traffic:
     if prices is None:
-        return in_bytes, out_bytes, 0, 0
+        return Traffic(in_bytes, out_bytes)
+    in_price, out_price = prices
     # Millionths of a dollar per GB, times bytes, over a million are billionths of a dollar.
-    return in_bytes, out_bytes, -(-(in_bytes * prices[0] + out_bytes * prices[1]) // 10**6), in_bytes + out_bytes
+    billionths = -(-(in_bytes * in_price + out_bytes * out_price) // 10**6)
+    return Traffic(in_bytes, out_bytes, billionths, priced_bytes=in_bytes + out_bytes)

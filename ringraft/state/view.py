@@ -38,10 +38,21 @@ from ringraft.state.model import (
 from ringraft.state.queue.decide.restarts import restarts_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.storage.item_codec import unpack_untouched
-from ringraft.state.records import FOR_LEADER_WALL_MS, Checkpoint, CopyRecord, Cost, Item, Save, member_on, needs_code
+from ringraft.state.records import (
+    FOR_LEADER_WALL_MS,
+    CampaignRef,
+    Checkpoint,
+    CopyRecord,
+    Cost,
+    Item,
+    Save,
+    member_on,
+    needs_code,
+)
 from ringraft.state.tables import Tables
 from ringraft.state.times import rfc3339 as rfc3339
-from ringraft.state.training.datasets import Totals, Window, key_of
+from ringraft.state.training.datasets import Window, fixed_window, key_of
+from ringraft.state.training.totals import Totals
 
 PAGE_SCAN_MAX = 10_000
 """The most items examined for one page."""
@@ -67,7 +78,10 @@ def cost_view(cost: Cost) -> ratings.Cost:
 
 
 def traffic_view(traffic: Traffic) -> parts.Traffic:
-    return {"in_bytes": traffic[0], "out_bytes": traffic[1], "dollars": dollars(traffic[2]) if traffic[3] else None}
+    cost = None
+    if traffic.priced_bytes:
+        cost = dollars(traffic.billionths)
+    return {"in_bytes": traffic.in_bytes, "out_bytes": traffic.out_bytes, "dollars": cost}
 
 
 def unpacked(packed: bytes | None) -> Any:
@@ -149,7 +163,7 @@ def item(one: Item, token: int | None = None) -> WorkItem:
     if spec.retries is not None:
         _add_retries(shown, one, spec.retries.given_back)
     if spec.minted is not None:
-        shown["campaign"] = spec.minted[0]
+        shown["campaign"] = CampaignRef(*spec.minted).name
     if spec.trace:
         shown["traceparent"] = f"00-{spec.trace}"
     return shown
@@ -160,7 +174,8 @@ def _origin(origin: Origin) -> ItemOrigin:
 
 
 def _dataset(new: NewItem) -> ItemDataset:
-    window = None if new.span is None else window_view(Window(new.span, new.left_out))
+    fixed = fixed_window(new)
+    window = None if fixed is None else window_view(fixed)
     shown: ItemDataset = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
     if new.has_state:
         shown["has_state"] = True
@@ -199,11 +214,10 @@ def totals_view(totals: Totals) -> training.Totals:
 
 def window_view(window: Window) -> training.Window:
     """A window: its size, its positions in the dataset, and the dataset's totals at its end."""
-    span = window.span
-    start, end = Totals(*span[1]), Totals(*span[2])
+    born, start, end = window.span
     return {
         **totals_view(window.totals),
-        "born": span[0],
+        "born": born,
         "first": start.items,
         "end": end.items,
         "total_games": end.games,

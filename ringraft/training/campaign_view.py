@@ -45,7 +45,7 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
         "done": tally.done,
         "open": tally.open,
         "left": None if record.target is None else max(0, record.target - tally.done),
-        "unit": TRAINING if order.games is not None else order.unit or "item",
+        "unit": TRAINING if order.is_training else order.unit or "item",
         "item_units": order.item_units,
         "items": {
             "minted": tally.minted,
@@ -68,8 +68,9 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
 
 
 def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignTraining | None:
-    if order.games is None:
+    if not order.is_training:
         return None
+    assert order.games is not None
     dataset = tables.datasets.get(source_of(tables, key_of(order)))
     rule: CampaignTraining = {
         "min_games": order.games,

@@ -30,6 +30,7 @@ from ringraft.state import commands as ops
 from ringraft.state import records
 from ringraft.state.model import Command, Done
 from ringraft.state.training.records import Finding, Health, Mixing, Suspect
+from ringraft.state.training.totals import Totals
 from ringraft.training.history import workers
 from tests import forking
 from tests.api.fake_node import SECRET
@@ -143,7 +144,7 @@ async def stored_files(run):
     yield files.shared_folder(tables, status, ())
     yield files.older_games(tables, "a volume cannot be read")
     await test_rollback.imported(run, "games")
-    put(run, "dataset", KEY, replace(tables.datasets[KEY], totals=(1, 1, 0, 2_000_000, 1)))
+    put(run, "dataset", KEY, replace(tables.datasets[KEY], totals=Totals(1, 1, 0, 2_000_000, 1)))
     yield listed(run, "older_games")
 
 

@@ -34,6 +34,7 @@ from ringraft.state.encoding.codec import pack_record
 from ringraft.state.machine import StateMachine
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
+from ringraft.state.training.datasets import span_of
 from ringraft.state.training.pages import PAGE_BYTES, items_of
 from ringraft.state.training.volumes import opened_pages, totals_of, volumes_of
 from ringraft.telemetry.history import HISTORY_FILE
@@ -314,9 +315,9 @@ def _resident_bytes(pid: int) -> int:
 def _protected_positions(tables: Tables) -> Iterator[range]:
     """The window of each protected generation, and as many items after it."""
     for number in with_kept_window(tables, game.VARIANT):
-        span = tables.generations[game.VARIANT, number].span
+        span = span_of(tables.generations[game.VARIANT, number])
         assert span is not None
-        first, end = span[1][0], span[2][0]
+        first, end = span.start.items, span.end.items
         yield range(first, 2 * end - first)
 
 
@@ -335,6 +336,6 @@ def _pages_kept_for_rollbacks(tables: Tables) -> set[int]:
     for positions in _protected_positions(tables):
         dataset = tables.datasets[game.VARIANT]
         for volume in volumes_of(tables, dataset):
-            if volume.before[0] < positions.stop and positions.start < volume.after[0]:
+            if volume.before.items < positions.stop and positions.start < volume.after.items:
                 numbers.update(opened_pages(dataset, volume.number))
     return numbers

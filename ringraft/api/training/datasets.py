@@ -36,12 +36,13 @@ from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals
+from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
 from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, rows_of
+from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
 from ringraft.state.view import rfc3339, totals_view, window_view
 
@@ -89,13 +90,13 @@ def _row(tables: Tables, dataset: DatasetRecord) -> DatasetRow:
         "config": variant,
         "name": experiment or None,
         "games_from": dataset.games_from or None,
-        **totals_view(Totals(*datasets.games_of(tables, dataset.key).totals)),
+        **totals_view(datasets.games_of(tables, dataset.key).totals),
     }
 
 
 def _before(tables: Tables, dataset: DatasetRecord, volumes: Iterator[VolumeRecord]) -> Totals:
     """The totals before the first of the volumes, or else before the pages in the state."""
-    return datasets.unlisted(tables, dataset) if (first := next(volumes, None)) is None else Totals(*first.before)
+    return datasets.unlisted(tables, dataset) if (first := next(volumes, None)) is None else first.before
 
 
 def _view(
@@ -173,23 +174,23 @@ async def _page(call: Call) -> DatasetItems:
     rows: list[PlayedItem] = []
     trainer = dataset_of(call).trainer or None
     files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
-    first, end = call.query.get("first", 0), call.query.get("end", dataset.totals[0])
+    first, end = call.query.get("first", 0), call.query.get("end", dataset.totals.items)
     older = await older_games.pages_from(call, dataset, first, None if wants_excluded else rules) if first < end else []
     if older:
         rules = Filter(rules.selections)  # The shared filter would keep these pages in memory.
-        older = older[max(0, bisect_right(older, first, key=lambda page: page.before[0]) - 1) :]
+        older = older[max(0, bisect_right(older, first, key=lambda page: page.before.items) - 1) :]
     for count, page in enumerate(older or datasets.pages_of(tables, dataset, first, end)):
         if count >= PAGES_MAX:
-            return {"items": rows, "next": page.before[0], "trainer": trainer}
+            return {"items": rows, "next": page.before.items, "trainer": trainer}
         flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
         for number, one in enumerate(items_of(page) if wants_excluded or not flags or 0 in flags else ()):
-            position, is_excluded = page.before[0] + number, bool(flags and flags[number])
+            position, is_excluded = page.before.items + number, bool(flags and flags[number])
             if first <= position < end and (wants_excluded or not is_excluded):
                 if max(files, len(rows)) >= PAGE_FILES:
                     return {"items": rows, "next": position, "trainer": trainer}
                 rows.append(_item_view(position, one, is_excluded=is_excluded))
                 files += len(one.files)
-    following = older[-1].before[0] + len(rows_of(older[-1])) if older else end
+    following = older[-1].before.items + len(rows_of(older[-1])) if older else end
     return {"items": rows, "next": following if following < end else None, "trainer": trainer}
 
 

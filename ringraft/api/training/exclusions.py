@@ -29,7 +29,8 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, exclusions
 from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
-from ringraft.state.training.pages import COUNT_MAX, Totals, items_of, players_of
+from ringraft.state.training.pages import COUNT_MAX, items_of, players_of
+from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view
 
@@ -61,7 +62,7 @@ VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for
 async def listed_pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
     """Each page with the totals at its end, as ``Filter.of_page`` takes them. The caller's work is time-sliced too."""
     until_s = time.perf_counter() + SLICE_S
-    for page in datasets.pages_of(tables, dataset, datasets.unlisted(tables, dataset).items, dataset.totals[0]):
+    for page in datasets.pages_of(tables, dataset, datasets.unlisted(tables, dataset).items, dataset.totals.items):
         yield page, datasets.totals_after(tables, page)
         if time.perf_counter() >= until_s:
             await yield_to_others()
@@ -97,7 +98,7 @@ async def kept_by_version(
 async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:
     """The position of each item that the filter excludes, in order."""
     async for page, after in listed_pages(tables, dataset):
-        for position, is_excluded in enumerate(rules.of_page(page, after).numbers, page.before[0]):
+        for position, is_excluded in enumerate(rules.of_page(page, after).numbers, page.before.items):
             if is_excluded:
                 yield position
 
@@ -158,8 +159,8 @@ def _by_position(call: Call, dataset: DatasetRecord, body: Body) -> Selection:
         raise Problem("upgrading", "positions needs release 0.5 on every voter: upgrade them first")
     if others := [name for name in CONDITIONS if name in body and name != "positions"]:
         raise Problem("conflict", f"positions cannot be combined with {others[0]}; leave one out")
-    if last >= dataset.totals[0]:
-        raise Problem("not_found", f"{dataset.key} has no position {last}; give positions below {dataset.totals[0]}")
+    if last >= dataset.totals.items:
+        raise Problem("not_found", f"{dataset.key} has no position {last}; give positions below {dataset.totals.items}")
     return Selection(first=first, end=last + 1)
 
 
@@ -188,7 +189,7 @@ async def _still_excluding(
     async for page, after in listed_pages(tables, dataset):
         own = chosen.of_page(page, after).numbers
         flags = after_all.of_page(page, after).numbers if own else b""
-        pairs = zip(enumerate(items_of(page), page.before[0]), own, flags, strict=True) if flags else ()
+        pairs = zip(enumerate(items_of(page), page.before.items), own, flags, strict=True) if flags else ()
         both = [one for one, is_chosen, is_excluded in pairs if is_chosen and is_excluded]
         for _, one in both:
             found = found.plus(one)
@@ -258,7 +259,7 @@ async def _effect(
         "changed": totals_view(are.since(were) if is_excluding else were.since(are)),
         "excluded": totals_view(are),
         "uncounted": totals_view(uncounted),
-        "left_games": dataset.totals[1] - min(are.games, dataset.totals[1]),
+        "left_games": dataset.totals.games - min(are.games, dataset.totals.games),
         "has_changed_rules": tuple(rules) != tuple(before),
         "still_excluded": totals_view(still),
         "still_excluded_by": causes,

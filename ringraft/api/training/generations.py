@@ -25,7 +25,7 @@ from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import registered_name
-from ringraft.state.training.datasets import games_of
+from ringraft.state.training.datasets import games_of, span_of
 from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
@@ -126,7 +126,8 @@ async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequen
     dataset = games_of(tables, target.key)
     if dataset.key != target.key:
         rules = rules_of(tables, dataset.key)
-    first = target.span[1][0] if target.span and target.span[0] == dataset.born else 0
+    span = span_of(target)
+    first = span.start.items if span is not None and span.born == dataset.born else 0
     kept = await exclusions.kept_by_version(tables, dataset, rules, withdrawn, first)
     return [
         f"trainings can still get the {games:,} games of version {version} of the code, which was replaced; if its "

@@ -14,7 +14,7 @@ from ringraft.state.model import Rejected
 from ringraft.state.records import GenerationRecord, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, games_of
+from ringraft.state.training.datasets import SEPARATOR, fixed_window, games_of
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.volumes import concerning, volumes_of
 
@@ -42,7 +42,7 @@ async def models_of(tables: Tables, own: Selection) -> list[ModelsOfNode]:
         found = _Played(array("q", [one async for one in exclusions.positions(tables, dataset, Filter([own]))]), [])
         for count, volume in enumerate(volumes_of(tables, tables.datasets.get(key, dataset))):
             if concerning(volume, [own]):
-                found.sealed.append((volume.before[0], volume.after[0]))
+                found.sealed.append((volume.before.items, volume.after.items))
             if count % VOLUMES_AT_ONCE == 0:
                 await yield_to_others()
         if any(found):
@@ -64,12 +64,13 @@ def _has_trained(own: Selection, one: GenerationRecord) -> bool:
 
 
 def _had_its_games(tables: Tables, own: Selection, one: GenerationRecord, played: Mapping[str, _Played]) -> bool:
-    if one.span is None:
+    window = fixed_window(one)
+    if window is None:
         return False
-    born, first, end = one.span[0], one.span[1][0], one.span[2][0]
-    key = games.key if (games := games_of(tables, one.key)).born == born else ""
-    count = played[key].count_in(first, end) if key in played else 0
-    if not count or one.left_out is None or one.left_out[0] < count:
+    span = window.span
+    key = games.key if (games := games_of(tables, one.key)).born == span.born else ""
+    count = played[key].count_in(span.start.items, span.end.items) if key in played else 0
+    if not count or window.left_out is None or window.left_out.items < count:
         return count > 0
     distrust = tables.distrusts.get(own.node)
     since = [rule.wall_ms for rule in rules_of(tables, key) if rule.selection == Selection(node=own.node)]

@@ -115,7 +115,7 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
     lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
     # A variant's record also notes the games of its experiments, and none that were imported.
     if has_experiments or games_ms is None:
-        games_ms = dataset.next_wall_ms if dataset is not None and dataset.totals[0] else None
+        games_ms = dataset.next_wall_ms if dataset is not None and dataset.totals.items else None
     return {
         **cast(Models, branches_view(tables, record.class_key)),
         "config": record.class_key,

@@ -19,7 +19,7 @@ from ringraft.state.model import Command
 from ringraft.state.records import DatasetRecord, GamesPageRecord, Selection, VolumeRecord
 from ringraft.state.training import volumes
 from ringraft.state.training.exclusions import Filter
-from ringraft.state.training.pages import Totals
+from ringraft.state.training.totals import Totals
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ async def pages_from(
 
     A volume that ``rules`` exclude as a whole is passed over.
     """
-    later = (one for one in volumes.volumes_of(call.node.replica.machine.tables, dataset) if one.after[0] > first)
+    later = (one for one in volumes.volumes_of(call.node.replica.machine.tables, dataset) if one.after.items > first)
     found = (one for one in later if not (rules and volumes.is_all_excluded(one, rules)))
     try:
         return [] if (volume := next(found, None)) is None else await _files(call).read(volume)
@@ -57,7 +57,7 @@ async def pages_from(
 async def open_volumes(call: Call, dataset: DatasetRecord, first: int, end: int) -> None:
     """Open the newest volumes with the positions from ``first`` up to ``end``. Raises Problem."""
     known = volumes.volumes_of(call.node.replica.machine.tables, dataset)
-    wanted = [one for one in known if first < one.after[0] and one.before[0] < end and not one.is_expired]
+    wanted = [one for one in known if first < one.after.items and one.before.items < end and not one.is_expired]
     for volume in reversed(wanted[-volumes.OPENED_MAX // 2 :]):
         # A request that is repeated after a time-out goes on where the last one stopped.
         ages_ms = (call.node.clock.wall_ms() - one[3] for one in dataset.opened if one[0] == volume.number)
@@ -77,11 +77,11 @@ async def first_match(call: Call, dataset: DatasetRecord, selection: Selection) 
             continue
         if time.monotonic() > until_s:
             fix = "add the worker or the generation that played it, to search fewer"
-            raise Problem("not_found", f"no item of {dataset.key} from position {volume.after[0]} on matches: {fix}")
+            raise Problem("not_found", f"no item of {dataset.key} from position {volume.after.items} on matches: {fix}")
         rules = Filter([selection])
-        for page in await pages_from(call, dataset, volume.before[0]):
+        for page in await pages_from(call, dataset, volume.before.items):
             if (number := rules.of_page(page, None).numbers.find(1)) >= 0:
-                return page.before[0] + number
+                return page.before.items + number
             await asyncio.sleep(0)
     return None
 
@@ -109,7 +109,7 @@ async def count(
 
 
 async def _count_in(call: Call, volume: VolumeRecord, selections: Sequence[Selection], until_s: float) -> Totals | None:
-    near = (one for one in selections if not (one.file or one.item) or one.first >= volume.before[0])
+    near = (one for one in selections if not (one.file or one.item) or one.first >= volume.before.items)
     if (found := volumes.selected_in(volume, some := volumes.concerning(volume, near))) is not None:
         return found
     counts, name, left_s = call.request.app[COUNTS], (volume.sha256, tuple(some)), until_s - time.monotonic()

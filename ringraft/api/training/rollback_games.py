@@ -21,7 +21,8 @@ from ringraft.state.training import datasets, generations, volumes
 from ringraft.state.training.decide.rollback import WHY
 from ringraft.state.training.exclusions import Filter
 from ringraft.state.training.generations import Ranges, is_within
-from ringraft.state.training.pages import Totals, items_of, players_of
+from ringraft.state.training.pages import items_of, players_of
+from ringraft.state.training.totals import Totals
 
 
 class Stretch(NamedTuple):
@@ -83,7 +84,7 @@ async def unplaced(tables: Tables, target: GenerationRecord, abandoned: Ranges, 
     for volume in volumes.volumes_of(tables, dataset):
         if not volume.is_expired and volume.newest_wall_ms >= since_ms:
             if (totals := volumes.without_generation(volume)).items and not volumes.is_all_excluded(volume, excluded):
-                found = found.joined(volume.before[0], volume.after[0] - 1, totals)
+                found = found.joined(volume.before.items, volume.after.items - 1, totals)
             await asyncio.sleep(0)
     async for page, after in exclusions.listed_pages(tables, dataset):
         if page.origins and not any(may_be_abandoned(*player[:2]) for player in players_of(page)):
@@ -92,7 +93,7 @@ async def unplaced(tables: Tables, target: GenerationRecord, abandoned: Ranges, 
         for number, one in enumerate(items_of(page)):
             is_open = not (flags and flags[number]) and (one.origin.model or one.wall_ms >= since_ms)
             if is_open and may_be_abandoned(one.origin.model, one.origin.generation):
-                position = page.before[0] + number
+                position = page.before.items + number
                 found = found.joined(position, position, Totals().plus(one))
     return found
 
@@ -119,14 +120,14 @@ async def gone_warnings(call: Call, key: str, rules: Sequence[Exclusion], protec
         return []
     excluded = exclusions.filter_with(tables, rules)
     start, held, closed = datasets.filtered_start(
-        tables, dataset, excluded, dataset.window or datasets.default_size(tables), Totals(*dataset.totals)
+        tables, dataset, excluded, dataset.window or datasets.default_size(tables), dataset.totals
     )
     files: list[str] = []
     gone = set[str]()
-    for page in datasets.pages_of(tables, dataset, start.items, dataset.totals[0]):
+    for page in datasets.pages_of(tables, dataset, start.items, dataset.totals.items):
         flags = excluded.of_page(page, datasets.totals_after(tables, page)).numbers
         for number, one in enumerate(items_of(page) if not flags or 0 in flags else ()):
-            if (position := page.before[0] + number) >= start.items and not (flags and flags[number]):
+            if (position := page.before.items + number) >= start.items and not (flags and flags[number]):
                 own = [sha256.hex() for sha256, _ in one.files]
                 gone |= replicator.missing.files.intersection(own)
                 files += own if position < protected_from else ()

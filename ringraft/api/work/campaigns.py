@@ -133,7 +133,7 @@ class Campaigns:
         created: CampaignCreated = await commit(call, call.command(self._create, op), self._create)
         tables, order = call.node.replica.machine.tables, op.order
         warnings = _warnings(tables, order)
-        if order.games is not None:
+        if order.is_training:
             warnings += lineage_warnings.of_trainer(
                 tables, key_of(order), created["campaign_id"], unpacked(order.config)
             )
@@ -251,7 +251,7 @@ def _unit_field(
 def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     """Reasons why the campaign's items would wait or fail, or why its trained models would not be evaluated."""
     config = unpacked(order.config)
-    sample = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
+    sample = {"files": ["0" * 64]} if order.is_training else {order.unit: 1} if order.unit else {}
     faults = item_warnings.find_warnings(tables, order.work_type, {**config, **sample}, waits=True)
     found = [unsatisfiable_because(tables, shape_of(tables, order))]
     found += [
@@ -259,10 +259,10 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         + ("" if fault.code == "unsatisfiable" else f": the {order.work_type} executor would refuse every item")
         for fault in faults
     ]
-    if order.games is not None and config.get("judge", {}) is None:
+    if order.is_training and config.get("judge", {}) is None:
         fix = 'to promote every model that can play, use judge={"gate": false}'
         found.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
-    elif order.games is not None and found[0] is None:
+    elif order.is_training and found[0] is None:
         for work_type in ("evaluation",) if tables.version >= CONTROLLER_SINCE else ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))

@@ -20,7 +20,7 @@ class FailingFollower(LoopFollower):
     def _count_end(self, item: Item, result: dict[str, Any]) -> None:
         assert item.end is not None
         new, record = item.spec.new, self.record
-        if record.order is None:
+        if not record.is_endless:
             if loops.is_step(self._tables, item):
                 self._step_ended(item, result)
         elif new.work_type == PLAN_TYPE:
@@ -31,8 +31,8 @@ class FailingFollower(LoopFollower):
 
     def _played(self, item: Item) -> None:
         """Fail the loop if self-play keeps failing, unless another machine's items get further than this one's."""
-        assert item.spec.minted is not None
-        name, tables, grant = item.spec.minted[0], self._tables, item.grant
+        assert item.spec.campaign is not None
+        name, tables, grant = item.spec.campaign.name, self._tables, item.grant
         failures = tables.tallies[name].failures
         if item.state is COMPLETED or failures < tables.limits.campaign_failures_max or grant is None:
             return

@@ -21,7 +21,7 @@ from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import Grant, Item, KeyRecord, Retries, ShapeKey
 from ringraft.state.queue.scheduling.policy import FreeCapacity, has_room, is_quarantined, limit_of
-from ringraft.state.training.campaigns import is_awaited
+from ringraft.state.training.campaign_workers import is_awaited
 from ringraft.state.training.records import TrainingTables
 
 TAKEOVERS_SINCE = 8

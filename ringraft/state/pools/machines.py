@@ -54,7 +54,7 @@ def cost_of(machine: MachineRecord, wall_ms: int) -> int:
         return 0
     until_ms = machine.changed_wall_ms if machine.state == ENDED else wall_ms
     rent = -(-machine.price_micros * max(0, until_ms - machine.requested_wall_ms) // HOUR_MS)
-    return rent + -(-machine.traffic[2] // 1000)
+    return rent + -(-machine.traffic.billionths // 1000)
 
 
 def traffic_of(tables: PoolTables, pool: PoolRecord) -> Traffic:

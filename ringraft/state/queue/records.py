@@ -30,8 +30,16 @@ from ringraft.state.model import (
 )
 from ringraft.state.payloads import unpacked_map
 
-CampaignRef = tuple[str, int, int]
-"""(lower-case campaign id, ``CampaignRecord.born``, units): the campaign that created an item, and the item's size."""
+
+class CampaignRef(NamedTuple):
+    """The campaign that created an item, and the item's size."""
+
+    name: str
+    """The campaign's id in lower case."""
+    born: int
+    """``CampaignRecord.born``, which tells the campaign from a later one with the same name."""
+    units: int
+
 
 ACTIVE, PAUSED = "ACTIVE", "PAUSED"
 
@@ -176,8 +184,8 @@ class ItemSpec:
     new: NewItem
     parent: str | None
     created_wall_ms: int
-    minted: CampaignRef | None = None
-    """The campaign that created the item, if any."""
+    minted: tuple[str, int, int] | None = None
+    """Set if a campaign created the item. ``campaign`` names its parts."""
     submitter: Annotated[str, Since(5)] = ""
     """The submitter whose share and quota the item counts against; empty for the cluster, campaigns and schedules."""
     trace: Annotated[str, Since(5)] = ""
@@ -209,6 +217,11 @@ class ItemSpec:
         new.work_type, new.class_key, spec.submitter = shape.work_type, shape.variant, shape.submitter
         if new.game is None:
             new.requirements = shape.requirements
+
+    @property
+    def campaign(self) -> CampaignRef | None:
+        """The campaign that created the item, if any."""
+        return None if self.minted is None else CampaignRef(*self.minted)
 
 
 FOR_LEADER_WALL_MS = 253_370_764_800_001

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.state.legacy import campaigns as legacy_campaigns
+from ringraft.state.legacy import completion as legacy_completion
 from ringraft.state.legacy import ids
 from ringraft.state.model import FailureCause, NewItem, Purpose
 from ringraft.state.queue.commands import Claim, Complete
@@ -14,7 +16,7 @@ from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training import runs
-from ringraft.state.training.campaigns import CampaignItemFactory, could_create_campaign_item
+from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import cost, exclusion, health, play
@@ -48,7 +50,6 @@ class Answers(TrainingTables):
     has_lost_state = has_lost_state
     charge_copies = cost.charge_copies
     time_beaten = runs.time_beaten
-    could_make_item = could_create_campaign_item
 
     def bound(self, new: NewItem) -> NewItem:
         if new.window is not None:
@@ -87,13 +88,23 @@ class Answers(TrainingTables):
         return None
 
     def item_maker(self, op: Claim, at: EntryContext, spare: FreeCapacity) -> CampaignItemFactory | None:
-        return CampaignItemFactory(self, op, at, spare) if self.campaigns else None
+        if not self.campaigns:
+            return None
+        factory = legacy_campaigns.FACTORIES.get(self.version, CampaignItemFactory)
+        return factory(self, op, at, spare)
+
+    def could_make_item(self, op: Claim, spare: FreeCapacity) -> bool:
+        if not self.campaigns or legacy_campaigns.holds_every_campaign(self):
+            return False
+        return could_create_item(self, op, spare)
 
     def sequel_of(self, item: Item, op: Complete) -> Completion | None:
         new = item.spec.new
-        if new.work_type in TRAINING_TYPES or new.game or op.trainer_state:
-            return Completion(self, item, op)
-        return Completion(self, item, op) if new.work_type == play.MATCH and play.is_match(self, item) else None
+        is_of_training = new.work_type in TRAINING_TYPES or new.game or op.trainer_state
+        if not is_of_training and not (new.work_type == play.MATCH and play.is_match(self, item)):
+            return None
+        completion = legacy_completion.COMPLETIONS.get(self.version, Completion)
+        return completion(self, item, op)
 
     def after_failure(
         self, item: Item, error: str, cause: FailureCause | None, at: EntryContext

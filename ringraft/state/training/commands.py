@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, Sums, WindowSize, command
+from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, StoredTotals, WindowSize, command
 from ringraft.state.training.records import (
     BackOff,
     CampaignOrder,
@@ -392,7 +392,7 @@ class OpenVolume(Op):
     key: str
     number: int
     sha256: bytes
-    pages: tuple[tuple[int, Sums, bytes, bytes], ...]
+    pages: tuple[tuple[int, StoredTotals, bytes, bytes], ...]
     """The fields of each ``GamesPageRecord`` after its key."""
 
     def weight(self) -> int:

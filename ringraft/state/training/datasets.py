@@ -14,16 +14,23 @@ from typing import NamedTuple
 
 import msgpack
 
-from ringraft.state.model import NewItem, Span, Sums, WindowSize
+from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.records import Item
 from ringraft.state.training.exclusions import Filter, filter_of
 from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
-from ringraft.state.training.pages import TOTAL_MAX as TOTAL_MAX
 from ringraft.state.training.pages import Played as Played
-from ringraft.state.training.pages import Totals as Totals
 from ringraft.state.training.pages import items_of
-from ringraft.state.training.records import CampaignOrder, DatasetRecord, GamesPageRecord, TrainingTables, VolumeRecord
+from ringraft.state.training.records import (
+    CampaignOrder,
+    DatasetRecord,
+    GamesPageRecord,
+    GenerationRecord,
+    TrainingTables,
+    VolumeRecord,
+)
+from ringraft.state.training.totals import NO_TOTALS, Span, Totals
+from ringraft.state.training.totals import TOTAL_MAX as TOTAL_MAX
 from ringraft.state.training.volumes import is_all_excluded, opened_pages
 
 DATASETS_SINCE = 7
@@ -41,12 +48,30 @@ class Window(NamedTuple):
     """The items within ``span`` that are not excluded."""
 
     span: Span
-    left_out: Sums | None = None
+    left_out: Totals | None = None
     """The sums over the others."""
 
     @property
     def totals(self) -> Totals:
-        return Totals(*self.span[2]).since(Totals(*self.span[1])).since(Totals(*self.left_out or ()))
+        return self.span.end.since(self.span.start).since(self.left_out or NO_TOTALS)
+
+
+def span_of(training: NewItem | GenerationRecord) -> Span | None:
+    """Return the span of the window that was fixed for a training, if it has one."""
+    if training.span is None:
+        return None
+    born, start, end = training.span
+    return Span(born, Totals(*start), Totals(*end))
+
+
+def fixed_window(training: NewItem | GenerationRecord) -> Window | None:
+    """Return the window that was fixed for a training, if it has one."""
+    span = span_of(training)
+    if span is None:
+        return None
+    if training.left_out is None:
+        return Window(span)
+    return Window(span, Totals(*training.left_out))
 
 
 def key_of(of: NewItem | CampaignOrder) -> str:
@@ -93,31 +118,31 @@ def default_size(tables: TrainingTables) -> WindowSize:
 
 def window_start(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize) -> Totals:
     """The totals before the current window of this size."""
-    return Totals(*window_of(tables, dataset, size).span[1])
+    return window_of(tables, dataset, size).span.start
 
 
-def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None) -> Window:
+def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Totals | None = None) -> Window:
     """The fewest newest items that are not excluded and reach every part of ``size``.
 
     ``end`` are the totals at the window's end, if that is not the dataset's. The window is smaller if the dataset lists
     too few items, or if it would exceed ``WINDOW_FILES_MAX``.
     """
-    last = Totals(*(end or dataset.totals))
+    last = end or dataset.totals
     if (rules := filter_of(tables, dataset)) or dataset.opened:
         start, held, _ = filtered_start(tables, dataset, rules, size, last)
         left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
-        return Window((dataset.born, start[:], last[:]), left_out[:] if left_out.items else None)
+        return Window(Span(dataset.born, start, last), left_out if left_out.items else None)
     start, _ = _last_position(tables, dataset, lambda one: one < last and _is_reached(last.since(one), size))
     if last.files - start.files > WINDOW_FILES_MAX:
         start = _last_position(tables, dataset, lambda one: last.files - one.files > WINDOW_FILES_MAX)[1]
-    return Window((dataset.born, min(start, last)[:], last[:]))
+    return Window(Span(dataset.born, min(start, last), last))
 
 
 def volume_wanted(
-    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None
+    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Totals | None = None
 ) -> VolumeRecord | None:
     """The closed volume that keeps such a window from reaching its size."""
-    return filtered_start(tables, dataset, filter_of(tables, dataset), size, Totals(*(end or dataset.totals)))[2]
+    return filtered_start(tables, dataset, filter_of(tables, dataset), size, end or dataset.totals)[2]
 
 
 def _is_reached(held: Totals, size: WindowSize) -> bool:
@@ -140,7 +165,7 @@ def filtered_start(
             return start, held, page
         if after is not None and after.items < start.items:
             start = after
-        before, is_last = Totals._make(page.before), start is end
+        before, is_last = page.before, start is end
         excluded = rules.of_page(page, after)
         if not is_last and excluded.totals.items == start.items - before.items:
             start = before
@@ -172,23 +197,23 @@ def _backwards(
     def pages(numbers: range, after: Totals | None) -> Iterator[tuple[GamesPageRecord, Totals | None]]:
         for number in reversed(numbers):
             page = tables.game_pages[key, number]
-            if page.before[0] < end:
+            if page.before.items < end:
                 yield page, after
-            after = Totals._make(page.before)
+            after = page.before
 
     now = tables.datasets[key]
     yield from pages(range(now.first_page, last.number + 1), totals_after(tables, last))
     for number in reversed(range(now.first_volume, now.end_volume)):
         volume = tables.volumes[key, number]
-        if volume.before[0] < end and not is_all_excluded(volume, rules):
+        if volume.before.items < end and not is_all_excluded(volume, rules):
             own = opened_pages(now, number)
-            yield from pages(own, Totals(*volume.after)) if own else ((volume, None),)
+            yield from pages(own, volume.after) if own else ((volume, None),)
 
 
 def totals_after(tables: TrainingTables, page: GamesPageRecord) -> Totals | None:
     """The dataset's totals at the end of a page; None for the last one, which may grow."""
     following = tables.game_pages.get((page.key, page.number + 1))
-    return None if following is None else Totals(*following.before)
+    return None if following is None else following.before
 
 
 def _last_position(
@@ -197,8 +222,8 @@ def _last_position(
     """The totals before and after the last item before which ``holds`` is true, or else the first listed item."""
     page = _last_page(tables, dataset, holds)
     if page is None:
-        return Totals(*dataset.totals), Totals(*dataset.totals)
-    before = after = Totals(*page.before)
+        return dataset.totals, dataset.totals
+    before = after = page.before
     for number, one in enumerate(items_of(page)):
         if number and not holds(after):
             break
@@ -212,7 +237,7 @@ def _last_page(
     """The last page before which ``holds`` is true, or else the first page."""
     pages, key, first = tables.game_pages, dataset.key, _first_page(tables, dataset)
     numbers = range(first, dataset.end_page)
-    count = bisect_right(numbers, False, key=lambda number: not holds(Totals(*pages[key, number].before)))
+    count = bisect_right(numbers, False, key=lambda number: not holds(pages[key, number].before))
     return pages[key, numbers[max(0, count - 1)]] if numbers else None
 
 
@@ -225,19 +250,19 @@ def _first_page(tables: TrainingTables, dataset: DatasetRecord) -> int:
 def unlisted(tables: TrainingTables, dataset: DatasetRecord) -> Totals:
     """The totals of the items that are too old to be listed in the state."""
     page = tables.game_pages.get((dataset.key, dataset.first_page))
-    return Totals(*(dataset.totals if page is None else page.before))
+    return dataset.totals if page is None else page.before
 
 
 def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[GamesPageRecord]:
     """The pages in the state from position ``first`` up to ``end``. Entries may be applied meanwhile."""
     for number, first_page, end_page, _ in dataset.opened:
         volume = tables.volumes.get((dataset.key, number))
-        if volume is not None and first < volume.after[0] and volume.before[0] < end:
+        if volume is not None and first < volume.after.items and volume.before.items < end:
             for one in filter(None, (tables.game_pages.get((dataset.key, n)) for n in range(first_page, end_page))):
-                if one.before[0] < end and first < (totals_after(tables, one) or volume.after)[0]:
+                if one.before.items < end and first < (totals_after(tables, one) or volume.after).items:
                     yield one
     page = _last_page(tables, dataset, lambda before: before.items <= first)
-    while page is not None and page.before[0] < end:
+    while page is not None and page.before.items < end:
         yield page
         page = tables.game_pages.get((dataset.key, max(page.number + 1, _first_page(tables, dataset))))
 
@@ -245,7 +270,7 @@ def pages_of(tables: TrainingTables, dataset: DatasetRecord, first: int, end: in
 def listed(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
     """(position, item) of the listed items from position ``first`` up to ``end``, also of the excluded ones."""
     for page in pages_of(tables, dataset, first, end):
-        yield from (one for one in enumerate(items_of(page), page.before[0]) if first <= one[0] < end)
+        yield from (one for one in enumerate(items_of(page), page.before.items) if first <= one[0] < end)
 
 
 def kept(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
@@ -255,8 +280,8 @@ def kept(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -
         flags = rules.of_page(page, totals_after(tables, page)).numbers if rules else b""
         if not flags or 0 in flags:
             for number, one in enumerate(items_of(page)):
-                if first <= page.before[0] + number < end and not (flags and flags[number]):
-                    yield page.before[0] + number, one
+                if first <= page.before.items + number < end and not (flags and flags[number]):
+                    yield page.before.items + number, one
 
 
 def excluded_games(tables: TrainingTables, dataset: DatasetRecord, after_games: int, end: int) -> int:
@@ -265,10 +290,10 @@ def excluded_games(tables: TrainingTables, dataset: DatasetRecord, after_games: 
     games, rules = 0, filter_of(tables, dataset)
     for page in pages_of(tables, dataset, first, end):
         flags, totals = rules.of_page(page, totals_after(tables, page))
-        if first <= page.before[0] and page.before[0] + len(flags) <= end:
+        if first <= page.before.items and page.before.items + len(flags) <= end:
             games += totals.games
         elif flags:
-            items = zip(enumerate(items_of(page), page.before[0]), flags, strict=True)
+            items = zip(enumerate(items_of(page), page.before.items), flags, strict=True)
             games += sum(one.games for (position, one), is_excluded in items if is_excluded and first <= position < end)
     return games
 
@@ -281,15 +306,15 @@ def newest_first(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Pla
 
 
 def newest_files(
-    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Sums | None = None
+    tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Totals | None = None
 ) -> list[str]:
     """The newest ``CONFIG_FILES_MAX`` files of a window as SHA-256 in hex, oldest first and each once."""
-    first = max(window_of(tables, dataset, one, end).span[1][0] for one in (size, (0, 0, CONFIG_FILES_MAX)))
-    items = kept(tables, dataset, first, (end or dataset.totals)[0])
+    first = max(window_of(tables, dataset, one, end).span.start.items for one in (size, (0, 0, CONFIG_FILES_MAX)))
+    items = kept(tables, dataset, first, (end or dataset.totals).items)
     return list(dict.fromkeys(sha256.hex() for _, one in items for sha256, _ in one.files))[-CONFIG_FILES_MAX:]
 
 
-def with_window(tables: TrainingTables, new: NewItem, end: Sums | None = None) -> NewItem:
+def with_window(tables: TrainingTables, new: NewItem, end: Totals | None = None) -> NewItem:
     """Fix the window of a new training.
 
     Unless only games measure the window, the config also lists its newest files. Workers of earlier releases and
@@ -309,13 +334,13 @@ def with_window(tables: TrainingTables, new: NewItem, end: Sums | None = None) -
 def with_current_window(tables: TrainingTables, item: Item) -> Item:
     """The training to grant, with the exclusions of now. Its window keeps its end, unless nothing is left before it."""
     new = item.spec.new
-    dataset = None if new.span is None else games_of(tables, key_of(new))
-    if dataset is None or new.span is None or new.window is None or new.span[0] != dataset.born:
+    span, dataset = span_of(new), games_of(tables, key_of(new))
+    if span is None or new.window is None or span.born != dataset.born:
         return item
     if new.left_out is None and not filter_of(tables, dataset):
         return item
-    is_empty = not window_of(tables, dataset, new.window, new.span[2]).totals.items
-    renewed = with_window(tables, new, None if is_empty else new.span[2])
+    is_empty = not window_of(tables, dataset, new.window, span.end).totals.items
+    renewed = with_window(tables, new, None if is_empty else span.end)
     return item if renewed == new else item._replace(spec=replace(item.spec, new=renewed))
 
 

@@ -12,10 +12,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ringraft.state.training.pages import (
-    TOTAL_MAX,
     Played,
     Summary,
-    Totals,
     items_of,
     players_of,
     rows_of,
@@ -23,6 +21,7 @@ from ringraft.state.training.pages import (
     totals_of,
 )
 from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageRecord, Selection, TrainingTables
+from ringraft.state.training.totals import TOTAL_MAX, Totals
 
 ORIGINS_SINCE = 8
 """The command version that introduced origins and exclusions."""
@@ -117,9 +116,9 @@ class Filter:
             self._pages = {number: one for number, one in self._pages.items() if number >= dataset.first_page}
 
     def _examined(self, page: GamesPageRecord, after: Totals | None) -> Excluded:
-        first = page.before[0]
+        first = page.before.items
         if after is not None and max(after) < TOTAL_MAX and self._covers(page, after.items):
-            return Excluded(b"\x01" * (after.items - first), after.since(Totals._make(page.before)))
+            return Excluded(b"\x01" * (after.items - first), after.since(page.before))
         summary = summary_of(page) if self._by_node or self._others else Summary()
         found, count = self._by_origin(summary, first), len(summary.node_numbers)
         if found is None or self._may_be_named(page, after) or (self._has_positions and not page.origins):
@@ -136,7 +135,7 @@ class Filter:
         """Whether selections of generations or versions have the whole page, as after a rollback."""
         if not self._others:
             return False
-        return self.covers([one[1:] for one in players_of(page)] or [(None, None)], page.before[0], end)
+        return self.covers([one[1:] for one in players_of(page)] or [(None, None)], page.before.items, end)
 
     def covers(self, players: Sequence[tuple[int | None, int | None]], first: int, end: int) -> bool:
         """Whether all games of these generations and versions are excluded from position ``first`` up to ``end``."""

@@ -14,7 +14,7 @@ from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, Totals, excluded_games, games_of
+from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, excluded_games, games_of, span_of
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
@@ -168,7 +168,7 @@ def with_new_games(tables: TrainingTables, loop: LoopRecord, size: WindowSize) -
     if not (games and files) or tables.version < CONTROLLER_SINCE:
         return size
     dataset = games_of(tables, loop.key)
-    totals = Totals(*dataset.totals)
+    totals = dataset.totals
     seen = _games_at_last_training(tables, loop.key, dataset.born)
     if seen is None and tables.version >= NEW_GAMES_SINCE and dataset.key == loop.key and is_untrained(dataset):
         seen = 0
@@ -184,10 +184,9 @@ def with_new_games(tables: TrainingTables, loop: LoopRecord, size: WindowSize) -
 def _games_at_last_training(tables: TrainingTables, key: str, born: int) -> int | None:
     """Return a dataset's games up to the end of the run's last window. None if the run has not trained on it."""
     for number in reversed(generations.numbers(tables, key)):
-        span = tables.generations[key, number].span
+        span = span_of(tables.generations[key, number])
         if span is not None and not generations.is_abandoned(tables, key, number):
-            window_born, _, end = span
-            return Totals(*end).games if window_born == born else None
+            return span.end.games if span.born == born else None
     return None
 
 
@@ -212,4 +211,4 @@ def gate_id(loop: LoopRecord, generation: int) -> str:
 
 
 def _part(order: CampaignOrder) -> str:
-    return "play" if order.games is None else "train"
+    return "train" if order.is_training else "play"

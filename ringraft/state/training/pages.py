@@ -16,13 +16,12 @@ import msgpack
 import msgspec
 
 from ringraft.state.training.records import GamesPageRecord
+from ringraft.state.training.totals import Totals as Totals
 
 T = TypeVar("T")
 
 COUNT_MAX = 1 << 40
 """The most games, rows or bytes of one item or file."""
-TOTAL_MAX = 1 << 55
-"""Totals stop growing here, so that they can always be encoded."""
 PAGE_BYTES = 8192
 """A page with this many bytes of items is full. Each completion rewrites one page."""
 SUMMARY_ITEMS_MAX = 256
@@ -60,33 +59,6 @@ class Played(NamedTuple):
     files: tuple[tuple[bytes, int], ...]
     """(SHA-256, bytes) of each file."""
     origin: Origin = UNKNOWN
-
-
-class Totals(NamedTuple):
-    """The sums over consecutive items. ``items`` of the sums before an item is that item's position."""
-
-    items: int = 0
-    games: int = 0
-    rows: int = 0
-    files: int = 0
-    size_bytes: int = 0
-
-    def plus(self, one: Played) -> Totals:
-        return Totals(
-            self.items + 1,
-            min(TOTAL_MAX, self.games + one.games),
-            min(TOTAL_MAX, self.rows + one.rows),
-            self.files + len(one.files),
-            min(TOTAL_MAX, self.size_bytes + sum(size for _, size in one.files)),
-        )
-
-    def since(self, earlier: Totals) -> Totals:
-        return Totals(self[0] - earlier[0], self[1] - earlier[1], self[2] - earlier[2], self[3] - earlier[3],
-                      self[4] - earlier[4])  # fmt: skip
-
-    def joined(self, other: Totals) -> Totals:
-        return Totals(self[0] + other[0], self[1] + other[1], self[2] + other[2], self[3] + other[3],
-                      self[4] + other[4])  # fmt: skip
 
 
 class Summary(NamedTuple):

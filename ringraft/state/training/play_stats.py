@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ringraft.state.training.exclusions import is_player
-from ringraft.state.training.pages import TOTAL_MAX, Played
+from ringraft.state.training.pages import Played
 from ringraft.state.training.records import PlayStatsRecord, Selection
+from ringraft.state.training.totals import TOTAL_MAX
 
 NAMES_MAX = 16
 NAME_CHARS_MAX = 64

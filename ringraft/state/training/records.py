@@ -7,9 +7,22 @@ from enum import StrEnum
 from typing import Annotated, Any, NamedTuple
 
 from ringraft.state.cluster.records import ClusterTables
-from ringraft.state.model import NO_TRAFFIC, Purpose, Since, Span, Stored, Sums, Traffic, WindowSize, record, stored
+from ringraft.state.model import (
+    NO_TRAFFIC,
+    Purpose,
+    Since,
+    Stored,
+    StoredSpan,
+    StoredTotals,
+    Traffic,
+    WindowSize,
+    positional,
+    record,
+    stored,
+)
 from ringraft.state.queue.records import ACTIVE, PAUSED
 from ringraft.state.schedules.records import ScheduleTables
+from ringraft.state.training.totals import NO_TOTALS, Totals
 
 Use = tuple[int, int, int]
 """(games that left the window untrained, games trained on for the first time, games trained on in all)."""
@@ -60,6 +73,21 @@ class CampaignOrder:
     loop: Annotated[str, Since(7)] = ""
     """The endless loop that the campaign is a part of."""
 
+    @property
+    def is_training(self) -> bool:
+        """Whether it is a training campaign, which starts a training when enough games are new."""
+        return self.games is not None
+
+    @property
+    def is_loop_play(self) -> bool:
+        """Whether it is the self-play of an endless loop."""
+        return bool(self.loop) and not self.is_training
+
+    @property
+    def is_loop_training(self) -> bool:
+        """Whether it is the training campaign of an endless loop."""
+        return bool(self.loop) and self.is_training
+
 
 @stored("campaign", key=lambda one: one.campaign_id.lower())
 class CampaignRecord(Stored):
@@ -77,6 +105,11 @@ class CampaignRecord(Stored):
     created_wall_ms: int
     changed_wall_ms: int
     by: Annotated[str, Since(10)] = ""
+
+    @property
+    def name(self) -> str:
+        """The id in lower case, which is the key of the campaign and of its tally."""
+        return self.campaign_id.lower()
 
     @property
     def has_ended(self) -> bool:
@@ -296,6 +329,11 @@ class LoopRecord(Stored):
     recovery: Annotated[Recovery | None, Since(9)] = None
 
     @property
+    def is_endless(self) -> bool:
+        """Whether two campaigns drive the loop. Steps drive a loop with an end."""
+        return self.order is not None
+
+    @property
     def is_backing_off(self) -> bool:
         return self.back_off is not None and self.back_off.until_wall_ms is not None
 
@@ -314,8 +352,19 @@ class LoopRecord(Stored):
         return self.state not in (ACTIVE, PAUSED)
 
 
-Cost = tuple[int, int, int]
-"""(billionths of a dollar, milliseconds of items on machines with a price, and on machines without one)."""
+@positional
+class Cost(NamedTuple):
+    """What some items have cost."""
+
+    billionths: int = 0
+    """Billionths of a dollar."""
+    priced_ms: int = 0
+    """The items' time on machines with a price."""
+    unpriced_ms: int = 0
+    """Their time on the other machines."""
+
+
+NO_COST = Cost()
 
 Holding = tuple[int, str, str, int]
 """(the item's ``seq``, the key of its dataset, its loop or empty, its share of the machine in billionths)."""
@@ -347,7 +396,7 @@ class CostRecord(Stored):
     """The number of its entries in all meters."""
     running_ms: int = 0
     """The time until ``changed_log_ms`` during which it had any."""
-    cost: Cost = (0, 0, 0)
+    cost: Cost = NO_COST
 
 
 @stored("usage", key=lambda one: one.loop_id, since=7)
@@ -358,7 +407,7 @@ class UsageRecord(Stored):
     games: int = 0
     busy_ms: tuple[int, ...] = (0, 0, 0)
     """The time of all attempts at self-play, trainings and matches."""
-    cost: Cost = (0, 0, 0)
+    cost: Cost = NO_COST
     traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
 
 
@@ -507,7 +556,7 @@ class DatasetRecord(Stored):
     key: str
     born: int
     """The index of the entry that created it, which distinguishes it from a deleted dataset with the same key."""
-    totals: Sums = (0, 0, 0, 0, 0)
+    totals: Totals = NO_TOTALS
     """The sums over all items so far, including those that are no longer listed."""
     first_page: int = 0
     end_page: int = 0
@@ -547,8 +596,8 @@ class VolumeRecord(Stored):
     key: str
     number: int
     sha256: bytes
-    before: Sums
-    after: Sums
+    before: Totals
+    after: Totals
     """The dataset's totals before its first item, and after its last."""
     oldest_wall_ms: int
     newest_wall_ms: int
@@ -564,7 +613,7 @@ class GamesPageRecord(Stored):
 
     key: str
     number: int
-    before: Sums
+    before: Totals
     """The dataset's totals before the page's first item."""
     items: bytes
     """The concatenated encodings of each ``pages.Played``, which take a tenth of the memory of objects."""
@@ -706,7 +755,7 @@ class GenerationRecord(Stored):
     """The model that it descends from, which need not have a generation."""
     is_from_state: bool = False
     """Whether its training went on from a trainer's state. Otherwise it went on from ``{model}``, if from anything."""
-    span: Span | None = None
+    span: StoredSpan | None = None
     """Its training's window."""
     position: int = 0
     """The number of its dataset's items up to the end of that window, or else when it was recorded."""
@@ -715,7 +764,7 @@ class GenerationRecord(Stored):
     state: tuple[bytes, ...] = ()
     """That state as in ``DatasetRecord``, while it is kept."""
     state_bytes: int = 0
-    left_out: Sums | None = None
+    left_out: StoredTotals | None = None
     """As in ``NewItem``."""
 
 

@@ -18,7 +18,7 @@ from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import CopyRecord, Grant, Item
-from ringraft.state.training.datasets import TOTAL_MAX, Window, key_of
+from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.records import PaceRecord, Run, RunEnd, StageRecord, TrainingTables
 
@@ -50,7 +50,8 @@ def size_of(tables: TrainingTables, item: Item) -> Size:
     size = _size_in_config(key_of(new), new.work_type, new.config, bundle, legacy_kinds.ignores_changes(tables))
     if new.work_type != TRAINING:
         return size
-    games = 1 if new.span is None else Window(new.span, new.left_out).totals.games
+    window = fixed_window(new)
+    games = 1 if window is None else window.totals.games
     return Size(size.kind, max(1, games))
 
 

@@ -29,7 +29,7 @@ def trainer_of(tables: TrainingTables, item: Item) -> str:
     """The id of the loop or the campaign that added an item; empty for a single item."""
     if (loop := loops.loop_of(tables, item)) is not None:
         return loop.loop_id
-    campaign = tables.campaigns.get(item.spec.minted[0]) if item.spec.minted is not None else None
+    campaign = tables.campaigns.get(item.spec.campaign.name) if item.spec.campaign is not None else None
     return "" if campaign is None else campaign.campaign_id
 
 

@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from ringraft.state.model import Sums
 from ringraft.state.training.exclusions import Filter, is_player
-from ringraft.state.training.pages import Played, Totals
+from ringraft.state.training.pages import Played
 from ringraft.state.training.records import DatasetRecord, Selection, TrainingTables, VolumeRecord
+from ringraft.state.training.totals import Totals
 
 VOLUMES_SINCE = 8
 STAYS_OPEN_SINCE = 9
@@ -43,9 +43,9 @@ SUMMARY_BYTES_MAX = 32_768
 class Summary(NamedTuple):
     """The sums over a volume's items."""
 
-    nodes: dict[str, Sums]
+    nodes: dict[str, Totals]
     """By worker, in lower case."""
-    players: list[tuple[int | None, int | None, Sums]]
+    players: list[tuple[int | None, int | None, Totals]]
     """By generation and version."""
 
 
@@ -78,7 +78,7 @@ def volumes_of(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Volum
 
 
 def totals_of(volume: VolumeRecord) -> Totals:
-    return Totals(*volume.after).since(Totals(*volume.before))
+    return volume.after.since(volume.before)
 
 
 def opened_pages(dataset: DatasetRecord, number: int) -> range:
@@ -90,7 +90,9 @@ def is_all_excluded(volume: VolumeRecord, rules: Filter) -> bool:
     """Whether exclusions of generations or versions have the whole volume, as after a rollback."""
     if volume.number not in rules.volumes:
         players = _decode_players(volume.summary)[1] if rules and volume.summary else ()
-        rules.volumes[volume.number] = rules.covers([one[:2] for one in players], volume.before[0], volume.after[0])
+        rules.volumes[volume.number] = rules.covers(
+            [one[:2] for one in players], volume.before.items, volume.after.items
+        )
     return rules.volumes[volume.number]
 
 
@@ -108,16 +110,17 @@ def sealable_end(tables: TrainingTables, dataset: DatasetRecord, needed_from: in
     """
     limit, end = tables.limits.listed_files_max, dataset.first_page
     while end < dataset.first_page + VOLUME_PAGES_MAX and (page := tables.game_pages.get((dataset.key, end + 1))):
-        if page.before[0] > needed_from or dataset.totals[3] - page.before[3] < limit:
-            files = (tables.game_pages[dataset.key, number].before[3] for number in (end, dataset.first_page))
-            return end if next(files) - next(files) >= limit / 20 else dataset.first_page
+        if page.before.items > needed_from or dataset.totals.files - page.before.files < limit:
+            start = tables.game_pages[dataset.key, dataset.first_page].before
+            sealable = tables.game_pages[dataset.key, end].before.since(start)
+            return end if sealable.files >= limit / 20 else dataset.first_page
         end += 1
     return end
 
 
 def concerning(volume: VolumeRecord, selections: Iterable[Selection]) -> list[Selection]:
     """Those of the selections that may match an item of the volume."""
-    first, end = volume.before[0], volume.after[0]
+    first, end = volume.before.items, volume.after.items
     found = [
         one
         for one in selections
@@ -141,7 +144,7 @@ def selected_in(volume: VolumeRecord, selections: Sequence[Selection]) -> Totals
     of_nodes, of_players, is_exact = set[str](), set[int](), True
     for one in selections:
         own = {place for place, player in enumerate(players) if is_player(one, *player[:2])}
-        is_whole = one.first <= volume.before[0] and (one.end is None or one.end >= volume.after[0])
+        is_whole = one.first <= volume.before.items and (one.end is None or one.end >= volume.after.items)
         if one.file or one.item or not is_whole or one.since_wall_ms > volume.oldest_wall_ms:
             is_exact = False
         elif not one.node:

@@ -9,7 +9,7 @@ from ringraft.games.description import Description
 from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, Milestone
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import Totals, games_of
+from ringraft.state.training.datasets import games_of
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run, running_ms
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
@@ -39,7 +39,7 @@ def entry(
     row: Experiment = {
         "name": name_of(key),
         "config": key,
-        "games": Totals(*dataset.totals).games,
+        "games": dataset.totals.games,
         "hours": _hours(running_ms(cost, tables.log_ms)),
         **cost_view(cost_of_run(tables, key)),
         "loop": loop.loop_id if loop else None,

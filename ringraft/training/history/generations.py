@@ -6,7 +6,7 @@ from ringraft.responses.training import Branches, Generation, GenerationRange
 from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import Window
+from ringraft.state.training.datasets import fixed_window
 from ringraft.state.view import rfc3339, window_view
 
 
@@ -22,7 +22,7 @@ def generation_view(tables: Tables, one: GenerationRecord) -> Generation:
         "parent_generation": one.parent or None,
         "parent_config": (one.parent_key or one.key) if one.parent else None,
         "through": "state" if one.is_from_state else "model" if one.parent_model else None,
-        "window": None if one.span is None else window_view(Window(one.span, one.left_out)),
+        "window": window_view(window) if (window := fixed_window(one)) else None,
         "has_state": bool(one.state),
         "can_roll_back": bool(one.state) or not one.has_state,
         "is_abandoned": generations.is_abandoned(tables, one.key, one.number),

@@ -58,7 +58,7 @@ def summarize_run(tables: Tables, key: str, line: Line, verdict: Verdict) -> Run
     if loop is not None:
         state = "running" if loop.state == ACTIVE else loop.state.lower()
     record = tables.costs.get(key) or CostRecord(key, 0)
-    _, priced_ms, unpriced_ms = record.cost
+    priced_ms, unpriced_ms = record.cost.priced_ms, record.cost.unpriced_ms
     running_items = sum(other.holdings for other in tables.costs.values())
     rating = line.rated.get(line.best or "")
     return {

@@ -52,9 +52,8 @@ def match_of(result: GameResult, spec: ItemSpec | None = None) -> tuple[object, 
             return campaign, result.agents, hour
         plan, first_game = ids.match_in(result.work_id)
         return (plan, result.agents, uneven, uneven and first_game % result.players) if plan else None
-    if spec.minted is not None:
-        campaign, born, _ = spec.minted
-        return campaign, born, result.agents, hour
+    if (source := spec.campaign) is not None:
+        return source.name, source.born, result.agents, hour
     if spec.new.group is None and spec.parent is None:
         return None
     config = unpacked_map(spec.new.config)

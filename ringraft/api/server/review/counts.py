@@ -29,10 +29,10 @@ Result = dict[str, Any]
 
 def is_counted(tables: Tables, item: Item) -> bool:
     """Whether the cluster counts the games in the item's result. Other results are the user's own data."""
-    new, minted = item.spec.new, item.spec.minted
+    new, source = item.spec.new, item.spec.campaign
     if new.class_key and new.work_type in ("selfplay", "evaluation"):
         return True
-    campaign = None if minted is None else tables.campaigns.get(minted[0])
+    campaign = None if source is None else tables.campaigns.get(source.name)
     return campaign is not None and campaign.order.sprt is not None
 
 

@@ -86,7 +86,7 @@ class Effects:
                 return
             known = WorkerFaultRecord(tables.nodes[name].node_id, spec.shape.work_type, at.index, at.log_ms)
         listed = [one for one in known.items if one[0] != spec.id]
-        items = (*listed, (spec.id, spec.minted[0] if spec.minted else ""))[-ITEMS_MAX:]
+        items = (*listed, (spec.id, spec.campaign.name if spec.campaign else ""))[-ITEMS_MAX:]
         excerpt = " ".join(error.split())[:ERROR_CHARS_MAX]
         record = replace(known, items=items, failures=known.failures + 1, error=excerpt, last_log_ms=at.log_ms)
         if tables.version >= REVISIONS_SINCE:
@@ -105,7 +105,7 @@ class Effects:
         """Clear the records of the item's workers, and count its completion against the workers that failed at it."""
         tables, spec = self._tables, done.spec
         assert done.grant is not None
-        work_type, campaign = spec.shape.work_type, spec.minted[0] if spec.minted else None
+        work_type, campaign = spec.shape.work_type, spec.campaign.name if spec.campaign else None
         own = [one.node_id.lower() for one in done.members] or [done.grant.node_id.lower()]
         self.clear((name, work_type) for name in own)
         failed_at = {name: index for name, index, _ in spec.retries.failures} if spec.retries else {}

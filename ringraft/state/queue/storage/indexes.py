@@ -16,6 +16,7 @@ from ringraft.state.containers.ordered_index import OrderedIndex
 from ringraft.state.matching import Load, need_of
 from ringraft.state.model import LEASED, LOOP_PREFIX, PENDING
 from ringraft.state.queue.records import (
+    CampaignRef,
     ClassKey,
     CopyRecord,
     Item,
@@ -305,7 +306,7 @@ class Indexes:
         if spec.new.unique_key is not None:
             self.unique[spec.new.unique_key] = spec.id
         if spec.minted is not None:
-            self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
+            self.campaign_items.setdefault(CampaignRef(*spec.minted).name, {})[spec.id] = None
         if spec.added_by:
             self.follow_ups.setdefault(spec.added_by, {})[spec.id] = spec.seq
         if spec.new.origin is not None or spec.id.startswith(LOOP_PREFIX):
@@ -341,9 +342,10 @@ class Indexes:
         if spec.new.unique_key is not None:
             del self.unique[spec.new.unique_key]
         if spec.minted is not None:
-            del self.campaign_items[spec.minted[0]][spec.id]
-            if not self.campaign_items[spec.minted[0]]:
-                del self.campaign_items[spec.minted[0]]
+            campaign_name = CampaignRef(*spec.minted).name
+            del self.campaign_items[campaign_name][spec.id]
+            if not self.campaign_items[campaign_name]:
+                del self.campaign_items[campaign_name]
         if spec.added_by:
             del self.follow_ups[spec.added_by][spec.id]
             if not self.follow_ups[spec.added_by]:

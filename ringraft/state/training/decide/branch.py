@@ -18,7 +18,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, RecordId, deci
 from ringraft.state.training import commands as ops
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import SEPARATOR, WINDOW_FILES_MAX, Totals, games_of, key_of, trainers_on
+from ringraft.state.training.datasets import SEPARATOR, WINDOW_FILES_MAX, games_of, key_of, span_of, trainers_on
 from ringraft.state.training.decide.dataset import DATASETS_MAX, with_state
 from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.decide.file import with_models
@@ -29,6 +29,7 @@ from ringraft.state.training.exclusions import up_to
 from ringraft.state.training.health import NEW_GAMES_SINCE
 from ringraft.state.training.pages import items_of, with_item
 from ringraft.state.training.records import DatasetRecord, Exclusion, GamesPageRecord, GenerationRecord, TrainingTables
+from ringraft.state.training.totals import Totals
 
 Records = dict[RecordId, Any]
 FULL = Rejected("queue_full", f"there are {DATASETS_MAX} datasets, which is the limit: delete one first")
@@ -53,7 +54,8 @@ def fork(tables: TrainingTables, op: ops.Fork, at: EntryContext) -> Decision | R
     dataset: DatasetRecord = records["dataset", op.key]
     if found.state:
         records["dataset", op.key] = with_state(dataset, found.state, found.state_bytes, found.work_id, at)
-    has_window = found.span is not None and dataset.totals == found.span[2]
+    span = span_of(found)
+    has_window = span is not None and dataset.totals == span.end
     ledger.add(
         replace(
             found,
@@ -62,9 +64,9 @@ def fork(tables: TrainingTables, op: ops.Fork, at: EntryContext) -> Decision | R
             parent=found.number,
             parent_key=op.parent,
             parent_model=found.model,
-            span=(dataset.born, *found.span[1:]) if found.span and has_window else None,
+            span=span._replace(born=dataset.born) if span and has_window else None,
             left_out=found.left_out if has_window else None,
-            position=dataset.totals[0],
+            position=dataset.totals.items,
         )
     )
     ledger.ancestry = replace(ledger.ancestry, forked_from=(op.parent, op.generation))
@@ -90,7 +92,7 @@ def _fork_fault(tables: TrainingTables, op: ops.Fork) -> Rejected | None:
         return Rejected("conflict", f"{op.parent} is of another game or variant than {key}: start one of its own")
     if key in tables.lineages or key in tables.ancestries or (best is not None and best.promotions):
         return Rejected("conflict", f"{key} already has models: {fix}, or leave out from= to continue it")
-    if dataset is not None and (dataset.totals[0] or dataset.state or trainers_on(tables, key)):
+    if dataset is not None and (dataset.totals.items or dataset.state or trainers_on(tables, key)):
         return Rejected("conflict", f"{key} already has games or a trainer's state: {fix}")
     if user := _user_of(tables, key, ""):
         return Rejected("conflict", f"{user} already trains {key}: {fix}")
@@ -121,12 +123,13 @@ def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: 
     if is_other_variant and not found.state:
         return {("dataset", key): own}
     last = next(datasets.pages_of(tables, source, found.position - 1, found.position), None)
-    is_listed = last is not None and found.position <= source.totals[0] and not is_other_variant
-    if not is_listed or (found.span is not None and found.span[0] != source.born):
-        if found.span is None or not found.position:
+    is_listed = last is not None and found.position <= source.totals.items and not is_other_variant
+    span = span_of(found)
+    if not is_listed or (span is not None and span.born != source.born):
+        if span is None or not found.position:
             return {("dataset", key): own}
         # Trainers pace themselves by the totals, so those go on.
-        page = GamesPageRecord(key, 0, found.span[2], b"")
+        page = GamesPageRecord(key, 0, span.end, b"")
         if tables.version >= NEW_GAMES_SINCE:
             own = replace(own, window=size)  # Without one, those games would count as new to this run.
         return {("dataset", key): replace(own, totals=page.before, end_page=1), ("games_page", (key, 0)): page}
@@ -145,11 +148,11 @@ def _copied(
     last = next(datasets.pages_of(tables, source, end - 1, end + 1), None)
     if last is None:
         return {("dataset", own.key): own}
-    newest = list(islice(items_of(last), end - last.before[0]))
-    totals = reduce(Totals.plus, newest, Totals(*last.before))
-    first = datasets.window_of(tables, source, own.window or datasets.default_size(tables), totals[:]).span[1][0]
+    newest = list(islice(items_of(last), end - last.before.items))
+    totals = reduce(Totals.plus, newest, last.before)
+    first = datasets.window_of(tables, source, own.window or datasets.default_size(tables), totals).span.start.items
     pages = [reduce(with_item, newest, GamesPageRecord(own.key, last.number, last.before, b""))]
-    while pages[-1].before[0] > first or totals.files - Totals(*pages[-1].before).files < WINDOW_FILES_MAX:
+    while pages[-1].before.items > first or totals.files - pages[-1].before.files < WINDOW_FILES_MAX:
         if (page := tables.game_pages.get((source.key, pages[-1].number - 1))) is None:
             break
         pages.append(replace(page, key=own.key))
@@ -157,7 +160,7 @@ def _copied(
     if isinstance(exclusions, Rejected):
         return exclusions
     next_wall_ms = newest[-1].wall_ms + len(newest[-1].files) if newest else 0
-    own = replace(own, totals=totals[:], first_page=pages[-1].number, end_page=last.number + 1)
+    own = replace(own, totals=totals, first_page=pages[-1].number, end_page=last.number + 1)
     records: Records = {("games_page", (own.key, page.number)): page for page in reversed(pages)}
     return records | exclusions | {("dataset", own.key): replace(own, next_wall_ms=next_wall_ms)}
 
@@ -174,8 +177,8 @@ def set_games_from(tables: TrainingTables, op: ops.SetGamesFrom, at: EntryContex
         records = _source_fault(tables, op.key, op.source) or _linked(tables, op.key, op.source, at)
     else:
         source = games_of(tables, op.key)
-        own = replace(own, games_from="", inherited=source.totals[0])
-        records = _copied(tables, source, own, source.totals[0], rules_for_copy(tables, source.key))
+        own = replace(own, games_from="", inherited=source.totals.items)
+        records = _copied(tables, source, own, source.totals.items, rules_for_copy(tables, source.key))
     if isinstance(records, Rejected):
         return records
     event = ("GAMES_FROM_CHANGED", {"config": op.key, "games_from": op.source or None})
@@ -190,7 +193,7 @@ def _source_fault(tables: TrainingTables, key: str, source: str) -> Rejected | N
         return Rejected("not_found", f"{source} has no games, and no loop or campaign plays any: start one first")
     if other is not None and other.games_from:
         return Rejected("conflict", f"{source} plays no games: take them from {other.games_from}, as it does")
-    if (own is not None and (own.totals[0] or own.games_from not in ("", source))) or trainers_on(tables, key):
+    if (own is not None and (own.totals.items or own.games_from not in ("", source))) or trainers_on(tables, key):
         fix = "start a new GAME:NAME, with from= to go on from one of its generations"
         return Rejected("conflict", f"{key} already has other games than those of {source}: {fix}")
     return None

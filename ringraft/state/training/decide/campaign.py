@@ -1,6 +1,6 @@
 """Campaign commands, and the accounting of a campaign's finished items.
 
-``training.campaigns`` creates the items.
+``training.campaigns`` says which items a campaign wants, and where they are created.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any
 
 import msgpack
 
+from ringraft.state.legacy.campaigns import CAMPAIGN_FIXES_SINCE
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.payloads import unpacked, unpacked_map
@@ -21,8 +22,8 @@ from ringraft.state.queue.decide.item import cancelled
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, SEQS_PER_ENTRY, ClassKey, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.campaigns import CAMPAIGN_FIXES_SINCE, class_of, fails_alone
-from ringraft.state.training.datasets import DATASETS_SINCE, Totals, games_of, key_of, source_of
+from ringraft.state.training.campaigns import class_of, fails_alone
+from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE
 from ringraft.state.training.match_counts import (
@@ -97,8 +98,8 @@ def create(
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms, op.by)
     tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
-    if order.games is not None:
-        tally = replace(tally, fresh=min(Totals(*games_of(tables, key_of(order)).totals).games, UNITS_MAX))
+    if order.is_training:
+        tally = replace(tally, fresh=min(games_of(tables, key_of(order)).totals.games, UNITS_MAX))
     records: dict[RecordId, Any] = {("campaign", name): record, ("tally", name): tally}
     if dropped is not None:
         records[("campaign", dropped)] = records[("tally", dropped)] = None
@@ -147,13 +148,13 @@ def order_fault(tables: TrainingTables, order: CampaignOrder) -> Rejected | None
     within("/item_units", order.item_units, 1, tables.limits.campaign_units_max)
     within("/training/min_games", order.games, 1, UNITS_MAX)
     within("/training/cooldown_s", order.cooldown_ms, 0, UNITS_MAX)
-    within("/training/window", order.window, 1 if order.games is not None else 0, WINDOW_MAX)
+    within("/training/window", order.window, 1 if order.is_training else 0, WINDOW_MAX)
     within("/training/window_games", order.window_games, 0, UNITS_MAX)
     if len(order.config) > payload_max:
         faults.append(("/config", f"{len(order.config)} bytes; at most {payload_max} (payload_bytes_max)"))
     elif not _is_map(order.config):
         faults.append(("/config", "must be a map with string keys"))
-    if order.games is not None and not order.class_key:
+    if order.is_training and not order.class_key:
         faults.append(("/config", "needs a board_type: a training campaign waits for the games of one config"))
     if order.sprt is not None and not _is_test(*order.sprt):
         faults.append(("/stop/sprt", "elo0 must be below elo1, and alpha and beta must be between 0 and 0.5"))
@@ -246,7 +247,7 @@ def end(tables: TrainingTables, op: ops.EndCampaign, at: EntryContext) -> Decisi
     live = [tables.items[work_id] for work_id in tables.indexes.campaign_items.get(name, ())]
     # Sort by age, because the index's order differs after a restore.
     for item in sorted(live, key=lambda one: one.spec.seq):
-        if item.spec.minted is not None and item.spec.minted[1] == found.born:
+        if item.spec.campaign is not None and item.spec.campaign.born == found.born:
             items[item.spec.id], event = cancelled(item, at, tables.limits, why)
             events.append(event)
     return Decision(
@@ -317,7 +318,7 @@ class _Counts:
             newest_wall_ms = self._at.wall_ms
             tally = replace(tally, done=done, completed=completed, failures=0, newest_wall_ms=newest_wall_ms, error="")
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)
-            if campaign.order.games is not None and self._tables.version >= GAMES_SINCE:
+            if campaign.order.is_training and self._tables.version >= GAMES_SINCE:
                 tally = replace(tally, error=_missing_model_warning(self._tables, item))
             if campaign.order.sprt is not None:
                 tally = _with_games(self._tables, tally, item)

@@ -15,11 +15,12 @@ from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.model import COMPLETED, Done
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import CopyRecord, Item
-from ringraft.state.training.datasets import TOTAL_MAX, Totals, key_of
+from ringraft.state.training.datasets import TOTAL_MAX, key_of, span_of
 from ringraft.state.training.decide.file import LINEAGES_MAX, TRAINING, model_of
 from ringraft.state.training.games import requirements_of
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.records import (
+    NO_COST,
     Cost,
     CostRecord,
     Holding,
@@ -88,7 +89,7 @@ def running_ms(cost: CostRecord, log_ms: int) -> int:
 
 def cost_of_run(tables: TrainingTables, key: str) -> Cost:
     """What a variant or an experiment has cost so far, with its running items."""
-    total = tables.costs[key].cost if key in tables.costs else (0, 0, 0)
+    total = tables.costs[key].cost if key in tables.costs else NO_COST
     for _, due in _uncharged(tables, key):
         total = _plus(total, due)
     return total
@@ -114,7 +115,11 @@ def _uncharged(tables: TrainingTables, key: str) -> Iterator[tuple[str, Cost]]:
 
 
 def _plus(cost: Cost, more: Cost) -> Cost:
-    return min(TOTAL_MAX, cost[0] + more[0]), min(TOTAL_MAX, cost[1] + more[1]), min(TOTAL_MAX, cost[2] + more[2])
+    return Cost(
+        min(TOTAL_MAX, cost.billionths + more.billionths),
+        min(TOTAL_MAX, cost.priced_ms + more.priced_ms),
+        min(TOTAL_MAX, cost.unpriced_ms + more.unpriced_ms),
+    )
 
 
 class _Books:
@@ -160,8 +165,12 @@ class _Books:
         lineage, cost, dataset = self._get("lineage", key), self._get("cost", key), self._tables.datasets.get(key)
         if model is None or lineage is None or cost is None:
             return
-        games = Totals(*(new.span[2] if new.span else dataset.totals if dataset else ())).games
-        newest: Milestone = (model[:MODEL_PREFIX_BYTES], games, running_ms(cost, self._now_ms), cost.cost[0])
+        games = 0
+        if (span := span_of(new)) is not None:
+            games = span.end.games
+        elif dataset is not None:
+            games = dataset.totals.games
+        newest: Milestone = (model[:MODEL_PREFIX_BYTES], games, running_ms(cost, self._now_ms), cost.cost.billionths)
         marks = (*lineage.milestones, newest)
         if len(marks) > MILESTONES_MAX:
             marks = _thinned(marks)
@@ -206,11 +215,11 @@ def _charges(holdings: Sequence[Holding], price: int | None, took_ms: int) -> li
         items, shares = sums.get((key, loop_id), (0, 0))
         sums[key, loop_id] = items + 1, shares + share
     if price is None:
-        return [(payer, (0, 0, items * took_ms)) for payer, (items, _) in sums.items()]
+        return [(payer, Cost(unpriced_ms=items * took_ms)) for payer, (items, _) in sums.items()]
     whole = max(WHOLE_GPU, sum(shares for _, shares in sums.values()))
     # Millionths of a dollar per hour, times milliseconds, over 3,600 are billionths of a dollar.
     return [
-        (payer, (price * took_ms * shares // (3600 * whole), items * took_ms, 0))
+        (payer, Cost(billionths=price * took_ms * shares // (3600 * whole), priced_ms=items * took_ms))
         for payer, (items, shares) in sums.items()
     ]
 

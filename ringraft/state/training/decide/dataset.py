@@ -21,7 +21,6 @@ from ringraft.state.training.datasets import (
     COUNT_MAX,
     SEPARATOR,
     Played,
-    Totals,
     joined,
     key_of,
     source_of,
@@ -143,12 +142,12 @@ def _opened(tables: TrainingTables, key: str, at: EntryContext) -> DatasetRecord
 
 
 def _appended(tables: TrainingTables, dataset: DatasetRecord, items: Iterable[Played]) -> Records:
-    key, totals, next_ms = dataset.key, Totals(*dataset.totals), dataset.next_wall_ms
+    key, totals, next_ms = dataset.key, dataset.totals, dataset.next_wall_ms
     first_page, end_page = dataset.first_page, dataset.end_page
     page, records = tables.game_pages.get((key, end_page - 1)), {}
     for one in items:
         if page is None or not takes(page, one):
-            page, end_page = GamesPageRecord(key, end_page, totals[:], b""), end_page + 1
+            page, end_page = GamesPageRecord(key, end_page, totals, b""), end_page + 1
         wall_ms = max(one.wall_ms, next_ms)
         page = with_item(page, one._replace(wall_ms=wall_ms))
         records["games_page", (key, page.number)] = page
@@ -156,14 +155,12 @@ def _appended(tables: TrainingTables, dataset: DatasetRecord, items: Iterable[Pl
     changed: Records = dict(records)
     files_max = tables.limits.listed_files_max + UNSEALED_FILES_MAX
     while (second := tables.game_pages.get((key, first_page + 1))) is not None:
-        if totals.files - Totals(*second.before).files < (
-            files_max if tables.version >= VOLUMES_SINCE else LISTED_FILES_MAX
-        ):
+        if totals.files - second.before.files < (files_max if tables.version >= VOLUMES_SINCE else LISTED_FILES_MAX):
             break
         changed["games_page", (key, first_page)] = None
         first_page += 1
     changed["dataset", key] = replace(
-        dataset, totals=totals[:], next_wall_ms=next_ms, first_page=first_page, end_page=end_page
+        dataset, totals=totals, next_wall_ms=next_ms, first_page=first_page, end_page=end_page
     )
     return changed
 

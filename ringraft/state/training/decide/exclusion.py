@@ -12,7 +12,7 @@ from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.queue.records import Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.datasets import Window
+from ringraft.state.training.datasets import fixed_window
 from ringraft.state.training.exclusions import POSITIONS_SINCE, excluding, including, is_by_position, rules_of
 from ringraft.state.training.records import Exclusion, ExclusionsRecord, Selection, TrainingTables
 
@@ -84,8 +84,8 @@ def with_rules(tables: TrainingTables, key: str, rules: Sequence[Exclusion]) -> 
 
 def after_failure(tables: TrainingTables, item: Item) -> dict[RecordId, Any]:
     """Make a campaign wait for new games if its training had only excluded ones. The next would fail at once too."""
-    new, minted = item.spec.new, item.spec.minted
-    if new.span is None or new.left_out is None or minted is None or Window(new.span, new.left_out).totals.items:
+    window, campaign = fixed_window(item.spec.new), item.spec.campaign
+    if window is None or window.left_out is None or campaign is None or window.totals.items:
         return {}
-    tally = tables.tallies.get(minted[0])
-    return {} if tally is None else {("tally", minted[0]): replace(tally, fresh=0, taken=0)}
+    tally = tables.tallies.get(campaign.name)
+    return {} if tally is None else {("tally", campaign.name): replace(tally, fresh=0, taken=0)}

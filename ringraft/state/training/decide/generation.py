@@ -14,7 +14,7 @@ from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import SEPARATOR, Totals, key_of
+from ringraft.state.training.datasets import SEPARATOR, key_of, span_of
 from ringraft.state.training.decide import play
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import GENERATIONS_SINCE
@@ -75,7 +75,7 @@ class Ledger:
         for model in (one for one in dict.fromkeys(models) if one and not self.number_of(one)):
             owner, parent, _ = _origin_of(tables, key, model)
             new = GenerationRecord(key, max(self.ancestry.newest, planned) + 1, model, at.wall_ms)
-            new = replace(new, position=dataset.totals[0], has_state=bool(dataset.state))
+            new = replace(new, position=dataset.totals.items, has_state=bool(dataset.state))
             if parent:
                 new = replace(new, parent=parent, parent_key=owner, parent_model=model)
             if imported is not None and model == models[-1]:
@@ -153,7 +153,7 @@ def with_trained(
             is_from_state=resumes,
             span=new.span,
             left_out=new.left_out,
-            position=Totals(*(new.span[2] if new.span else after.totals)).items,
+            position=span.end.items if (span := span_of(new)) else after.totals.items,
             has_state=has_state,
             state=after.state if has_state else (),
             state_bytes=after.state_bytes if has_state else 0,
@@ -262,7 +262,7 @@ def recall(tables: TrainingTables, op: ops.RecallGenerations, at: EntryContext) 
                 new = replace(new, parent=previous.number, parent_model=previous.model, is_from_state=True)
             ledger.ancestry = replace(ledger.ancestry, state_of=number)
             if work_id == dataset.state_by:
-                new = replace(new, state=dataset.state, state_bytes=dataset.state_bytes, position=dataset.totals[0])
+                new = replace(new, state=dataset.state, state_bytes=dataset.state_bytes, position=dataset.totals.items)
         ledger.add(new)
     if op.basis == recall_basis(tables, op.key):
         ledger.ancestry = replace(ledger.ancestry, awaits_recall=False)

@@ -14,7 +14,7 @@ from ringraft.state.model import FailureCause
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import End, Item
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, Totals, Window, excluded_games, key_of
+from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, excluded_games, fixed_window, key_of
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, NEW_GAMES_SINCE, GamesUse, health_of
@@ -47,7 +47,7 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
     health = _with_inputs(health_of(dataset), item, current, result.get("unread_inputs"), end.wall_ms)
     if new.work_type == GAMES and dataset is not before:
         before = before or DatasetRecord(dataset.key, dataset.born)
-        games = Totals(*dataset.totals).games - Totals(*before.totals).games
+        games = dataset.totals.games - before.totals.games
         health = _with_played(health, _version(item), current, games, _is_repeated(tables, before, result, end))
     elif new.work_type == TRAINING:
         health = _with_trained(tables, health, dataset, item, result)
@@ -135,13 +135,13 @@ def _with_trained(
     tables: TrainingTables, health: Health, dataset: DatasetRecord, item: Item, result: dict[str, Any]
 ) -> Health:
     """Count a training's window. One that gave no model has trained on nothing, while older games still leave."""
-    has_trained, span = not wants_more_games(result), item.spec.new.span
+    has_trained, window = not wants_more_games(result), fixed_window(item.spec.new)
     health = replace(health, diverged=None, suspects=()) if has_trained else health
     # Another's games are not played for this trainer, so it wastes none.
-    if span is None or span[0] != dataset.born or dataset.games_from:
+    if window is None or window.span.born != dataset.born or dataset.games_from:
         return health
-    first, end = Totals(*span[1]).games, Totals(*span[2]).games
-    games, share = max(0, Window(span, item.spec.new.left_out).totals.games), result.get("window_share")
+    first, end = window.span.start.games, window.span.end.games
+    games, share = max(0, window.totals.games), result.get("window_share")
     if tables.version >= NEW_GAMES_SINCE and isinstance(share, float) and 0 <= share < 1:
         # The files that have expired, or that a command line cannot hold, are the oldest.
         first, games = first + games - round(games * share), round(games * share)
@@ -152,8 +152,8 @@ def _with_trained(
     use = GamesUse(max(0, first - decided))
     if has_trained:
         used = max(0, end - max(first, decided))
-        if used and item.spec.new.left_out is not None:
-            used = max(0, used - excluded_games(tables, dataset, max(first, decided), span[2][0]))
+        if used and window.left_out is not None:
+            used = max(0, used - excluded_games(tables, dataset, max(first, decided), window.span.end.items))
         use = GamesUse(use.unused, used, min(TOTAL_MAX, round(games * passes)))
     return replace(
         health,

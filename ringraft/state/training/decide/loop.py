@@ -80,7 +80,7 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
     if isinstance(loop, Rejected):
         return loop
     record = loop.record
-    if op.basis != record.changes or (op.order is None) != (record.order is None):
+    if op.basis != record.changes or (op.order is not None) != record.is_endless:
         return Rejected("conflict", f"{op.loop_id} was changed meanwhile: send the change again")
     if len(op.changes) > tables.limits.payload_bytes_max:
         return Rejected("too_large", f"the changes have {len(op.changes)} bytes, more than payload_bytes_max")
@@ -192,7 +192,7 @@ class LoopChanges:
         record, beside = self.record, None
         assert record.order is not None
         for name, other in sorted(self._tables.loops.items()):
-            if other.order is not None and other.key == record.key and not other.has_ended:
+            if other.is_endless and other.key == record.key and not other.has_ended:
                 fix = "resume or cancel it" if other.state == PAUSED else "change it with 'loop set', cancel it"
                 return Rejected("conflict", f"{name} already trains {record.key}: {fix}, or choose another name")
         by = record.by if self._tables.version >= AUTHORS_SINCE else ""
@@ -284,7 +284,7 @@ class LoopChanges:
             return None
         config = unpacked_map(self.record.step_config)
         self._revive()
-        return self._add_step(config) if self.record.order is None else self.open_campaigns()
+        return self.open_campaigns() if self.record.is_endless else self._add_step(config)
 
     def _revive(self) -> None:
         cleared: dict[str, Any] = {"why": "", "failed_item": "", "step_config": b"", "failures": 0, "gates": 0}

@@ -55,12 +55,12 @@ def _averaged(before: int | None, took_us: int, units: int) -> int:
 
 
 def _with_pace(tables: TrainingTables, record: PaceRecord, item: Item, took_us: int) -> PaceRecord:
-    minted, key = item.spec.minted, item.spec.shape.type_and_variant
-    if minted is None or (campaign := tables.campaigns.get(minted[0])) is None or campaign.born != minted[1]:
+    source, key = item.spec.campaign, item.spec.shape.type_and_variant
+    if source is None or (campaign := tables.campaigns.get(source.name)) is None or campaign.born != source.born:
         return record
     before = next((one[2] for one in record.paces if one[:2] == key), None)
     others = [one for one in record.paces if one[:2] != key]
-    return replace(record, paces=(*others[-(PACES_MAX - 1) :], (*key, _averaged(before, took_us, minted[2]))))
+    return replace(record, paces=(*others[-(PACES_MAX - 1) :], (*key, _averaged(before, took_us, source.units))))
 
 
 def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[Item]:

@@ -52,7 +52,7 @@ def with_selfplay(tables: TrainingTables, dataset: DatasetRecord, played: Played
         name = (dataset.key, number)
         before = tables.play_stats.get(name) or PlayStatsRecord(*name)
         listed = played._replace(wall_ms=max(played.wall_ms, dataset.next_wall_ms))
-        records["play_stats", name] = play_stats.add_item(before, dataset.totals[0], listed, stats)
+        records["play_stats", name] = play_stats.add_item(before, dataset.totals.items, listed, stats)
     return records
 
 

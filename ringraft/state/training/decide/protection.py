@@ -91,4 +91,4 @@ def recover_loop(tables: TrainingTables, op: ops.RecoverLoop, at: EntryContext) 
 
 
 def _up_to_now(tables: TrainingTables, op: ops.ExcludeGames) -> ops.ExcludeGames:
-    return replace(op, selection=replace(op.selection, end=tables.datasets[op.key].totals[0]))
+    return replace(op, selection=replace(op.selection, end=tables.datasets[op.key].totals.items))

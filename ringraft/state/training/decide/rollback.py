@@ -16,7 +16,7 @@ from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of, pages_of, source_of, unlisted
+from ringraft.state.training.datasets import SEPARATOR, key_of, pages_of, source_of, span_of, unlisted
 from ringraft.state.training.decide.choice import Choice
 from ringraft.state.training.decide.dataset import with_state
 from ringraft.state.training.decide.exclusion import with_rules
@@ -143,7 +143,8 @@ def _exclusions(
     for first, last in () if op.keeps_games else (one for one in after if one not in before or one[0] > op.to):
         # Older games may have been copied from another experiment, whose generations have the same numbers.
         branch = generations.generation(tables, op.key, first - 1)
-        is_placed = branch is not None and branch.span and branch.span[0] == dataset.born
+        span = None if branch is None else span_of(branch)
+        is_placed = span is not None and span.born == dataset.born
         position = max(dataset.inherited, branch.position if branch and is_placed else 0)
         whole = Selection(generations=(first, last), first=position)
         parts = _without_namesakes(tables, dataset, whole) if tables.version >= EXACT_SINCE else [whole]
@@ -168,7 +169,7 @@ def _without_namesakes(tables: TrainingTables, dataset: DatasetRecord, whole: Se
         return bool(model) and not is_forgotten and not any(is_within(selected, one) for one in own)
 
     parts, first, has_own = list[Selection](), whole.first, whole.first < unlisted(tables, dataset).items
-    for page in pages_of(tables, dataset, whole.first, dataset.totals[0]):
+    for page in pages_of(tables, dataset, whole.first, dataset.totals.items):
         summary = summary_of(page)
         namesakes = {
             place: is_namesake(model, number)
@@ -178,7 +179,7 @@ def _without_namesakes(tables: TrainingTables, dataset: DatasetRecord, whole: Se
         if not any(namesakes.values()):
             has_own = has_own or bool(namesakes)
             continue
-        for position, place in enumerate(summary.player_numbers, page.before[0]):
+        for position, place in enumerate(summary.player_numbers, page.before.items):
             if position >= first and place in namesakes and len(parts) < GAPS_MAX:
                 if namesakes[place]:
                     parts += [replace(whole, first=first, end=position)] if has_own else []

@@ -10,6 +10,7 @@ from ringraft.state.payloads import SHA256_BYTES
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TrainingTables, VolumeRecord
+from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import OPENED_MAX, SUMMARY_BYTES_MAX, VOLUME_PAGES_MAX, VOLUMES_MAX, opened_pages
 
 
@@ -48,7 +49,10 @@ def open_volume(tables: TrainingTables, op: ops.OpenVolume, at: EntryContext) ->
     key, volume = op.key, tables.volumes.get((op.key, op.number))
     if volume is None or volume.sha256 != op.sha256:
         return Rejected("not_found", f"{key} has no such volume {op.number}")
-    dataset, pages = tables.datasets[key], [GamesPageRecord(key, *one) for one in op.pages]
+    dataset = tables.datasets[key]
+    pages = [
+        GamesPageRecord(key, number, Totals(*before), items, origins) for number, before, items, origins in op.pages
+    ]
     numbers = range(pages[0].number, pages[0].number + len(pages)) if pages else range(0)
     is_whole = bool(pages) and pages[0].before == volume.before and [one.number for one in pages] == list(numbers)
     is_open = is_whole and opened_pages(dataset, op.number) == numbers

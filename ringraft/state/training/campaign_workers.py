@@ -1,0 +1,207 @@
+"""Which campaigns may create an item for the worker that claims. ``campaigns`` says how much work they want.
+
+A campaign may use any worker that can run its items, with three exceptions:
+
+- A worker that keeps failing the campaign's items gets none for a while.
+- A loop's training avoids the worker on which the last one failed.
+- An endless loop's self-play would fill every slot, so it leaves a worker to *urgent work*: the trainings, matches and
+  steps of the variants that have an endless loop.
+
+``spare`` is the claiming worker's free capacity, and ``work_types`` are the types that it asks for (None for all).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ringraft.state.queue.records import ACTIVE, Item, ShapeKey
+from ringraft.state.queue.scheduling.policy import (
+    FreeCapacity,
+    eligible_workers,
+    has_room,
+    leases_left,
+    offered_classes,
+    worker_refused_because,
+)
+from ringraft.state.training import loops
+from ringraft.state.training.campaigns import (
+    cycle_of,
+    fails_alone,
+    is_blocked,
+    is_held_back,
+    productive_campaigns,
+    shape_of,
+)
+from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import state_holder
+from ringraft.state.training.placement import trainer_for
+from ringraft.state.training.records import CampaignOrder, CampaignRecord, TrainingTables
+
+FAILING_PAUSE_MS_MIN, FAILING_PAUSE_MS_MAX = 15_000, 600_000
+"""The bounds of the time for which a campaign creates nothing for a worker that keeps failing its items."""
+FAILING_PAUSE_AFTER = 8
+"""The failures in a row from which it pauses. Fewer may be one hiccup on a machine with several slots."""
+
+URGENT_TYPES = ("plan", "training", "evaluation")
+
+WorkTypes = tuple[str, ...] | None
+
+
+def campaigns_for_worker(tables: TrainingTables, work_types: WorkTypes, spare: FreeCapacity) -> list[CampaignRecord]:
+    """Return the active campaigns that may create an item for this worker, if they want work."""
+    campaigns = [
+        campaign
+        for campaign in tables.campaigns.values()
+        if campaign.state == ACTIVE and _may_use_worker(tables, campaign, work_types, spare)
+    ]
+    has_loop_play = any(campaign.order.is_loop_play for campaign in campaigns)
+    if has_loop_play and _has_urgent_work(tables, work_types, spare):
+        return [campaign for campaign in campaigns if not campaign.order.is_loop_play]
+    return campaigns
+
+
+def _may_use_worker(
+    tables: TrainingTables, campaign: CampaignRecord, work_types: WorkTypes, spare: FreeCapacity
+) -> bool:
+    order = campaign.order
+    if not _is_asked_for(order.work_type, work_types) or is_blocked(tables, order):
+        return False
+    if not has_room(tables, spare.node_id, order.work_type) or leases_left(tables, "") <= 0:
+        return False
+    shape = shape_of(tables, order)
+    if spare.refuses(shape) is not None or not spare.fits(shape):
+        return False
+    return not _avoids_worker(tables, order, spare.node_id) and not _pauses_for_worker(tables, campaign, spare.node_id)
+
+
+def _is_asked_for(work_type: str, work_types: WorkTypes) -> bool:
+    return work_types is None or work_type in work_types
+
+
+def campaigns_awaiting_trainer(tables: TrainingTables, spare: FreeCapacity) -> Iterator[CampaignRecord]:
+    """Yield the campaigns whose training is due, but is kept for a worker (``placement``) that cannot take it now.
+
+    That worker is another one than the claiming worker, or it is the same and has no room.
+    """
+    has_training_campaigns = bool(tables.indexes.rules)
+    if not has_training_campaigns:
+        return
+    for campaign in productive_campaigns(tables):
+        if not campaign.order.is_training:
+            continue
+        shape = shape_of(tables, campaign.order)
+        if state_holder(tables, shape) is not None:
+            continue
+        trainer = trainer_for(tables, key_of(campaign.order), shape)
+        if trainer is not None and (trainer != spare.node_id or not spare.fits(shape)):
+            yield campaign
+
+
+# -- workers that fail -------------------------------------------------------------------------------------------
+
+
+def _avoids_worker(tables: TrainingTables, order: CampaignOrder, node_id: str) -> bool:
+    """Return whether this is a loop's training that last failed on this worker, and that another worker can run.
+
+    A broken worker is always free, so it would otherwise get every try.
+    """
+    if not order.is_loop_training or tables.loops[order.loop].avoided != node_id:
+        return False
+    return eligible_workers(tables, shape_of(tables, order)) > 1
+
+
+def _pauses_for_worker(tables: TrainingTables, campaign: CampaignRecord, node_id: str) -> bool:
+    """Return whether the campaign creates nothing for a failing worker now. It pauses as long as that has been failing.
+
+    The proof that the worker is broken may take hours, in which it would fill the queue with items for the others.
+    """
+    faults = tables.worker_faults.get((node_id, campaign.order.work_type))
+    if faults is None or faults.suspensions or faults.failures < FAILING_PAUSE_AFTER:
+        return False
+    failing_ms = faults.last_log_ms - faults.first_log_ms
+    pause_ms = min(max(failing_ms, FAILING_PAUSE_MS_MIN), FAILING_PAUSE_MS_MAX)
+    return tables.log_ms < faults.last_log_ms + pause_ms and fails_alone(tables, campaign, node_id)
+
+
+# -- urgent work -------------------------------------------------------------------------------------------------
+
+
+def _has_urgent_work(tables: TrainingTables, work_types: WorkTypes, spare: FreeCapacity) -> bool:
+    """Return whether the worker can start urgent work now, is about to get some, or is to make room for some."""
+    if _is_asked_for("evaluation", work_types) and _is_gate_step_due(tables):
+        return True
+    shapes = [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, spare.node_id)]
+    return any(_is_for_worker(tables, shape, spare) for shape in shapes)
+
+
+def _is_gate_step_due(tables: TrainingTables) -> bool:
+    """Return whether the leader is about to take a gate's step. Its matches would wait for a slot that is taken now."""
+    for loop in tables.loops.values():
+        if loop.gates and loop.state == ACTIVE:
+            steps = loops.due_steps(tables, loop.key, tables.wall_ms)
+            if any(not step.error and loops.loop_id_of(tables, step) for step in steps):
+                return True
+    return False
+
+
+def _queued_urgent_shapes(tables: TrainingTables, work_types: WorkTypes) -> Iterator[ShapeKey]:
+    """Yield the shapes of the urgent items that are ready in the queue."""
+    variants = {loop.class_key for loop in tables.loops.values() if loop.is_endless and loop.state == ACTIVE}
+    for key, ready in offered_classes(tables, work_types):
+        if key.work_type in URGENT_TYPES and key.variant in variants:
+            yield from ready.shapes
+
+
+def _due_training_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str) -> Iterator[ShapeKey]:
+    """Yield the shapes of the loops' trainings that are due and not yet created. Each targets its trainer, if any."""
+    for campaign in productive_campaigns(tables):
+        order = campaign.order
+        if not order.is_loop_training or not _is_asked_for(order.work_type, work_types):
+            continue
+        if not _avoids_worker(tables, order, node_id):
+            shape = shape_of(tables, order)
+            yield shape._replace(target_node=trainer_for(tables, key_of(order), shape))
+
+
+def _is_for_worker(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:
+    """Return whether the worker can start an urgent item of this shape now, or is the one to make room for it."""
+    if shape.gang_size or not has_room(tables, spare.node_id, shape.work_type):
+        return False
+    if spare.refuses(shape) is not None or state_holder(tables, shape) is not None:
+        return False
+    return spare.fits(shape) or _worker_to_make_room(tables, shape) == spare.node_id
+
+
+def _worker_to_make_room(tables: TrainingTables, shape: ShapeKey) -> str | None:
+    """Return the one worker that starts no more self-play until such an item fits: that with the least other work.
+
+    Otherwise an item that needs all of a worker's GPUs would never start, because each is refilled when it is free.
+    """
+    candidates = []
+    for node_id, node in tables.nodes.items():
+        if not node.is_worker or not node.is_up or node_id in tables.drained:
+            continue
+        if has_room(tables, node_id, shape.work_type) and worker_refused_because(tables, shape, node) is None:
+            leases = len(tables.indexes.leases.get(node_id, ()))
+            selfplay_leases = tables.indexes.held_types.get((node_id, "selfplay"), 0)
+            candidates.append((leases - selfplay_leases, node_id))
+    if not candidates:
+        return None
+    _, node_id = min(candidates)
+    return node_id
+
+
+def is_awaited(tables: TrainingTables, item: Item, work_types: WorkTypes, spare: FreeCapacity) -> bool:
+    """Return whether a loop waits for this running item, so that it is worth running again on the claiming worker.
+
+    An active loop waits for all its items, except for an endless loop's self-play. That is awaited only if the next
+    training lacks games, ``lead_games`` lets no others start, and the worker has no urgent work.
+    """
+    loop = loops.loop_of(tables, item)
+    if loop is None or loop.state != ACTIVE:
+        return False
+    endless = loop.order
+    if endless is None or item.spec.minted is None or item.spec.shape.work_type != "selfplay":
+        return True
+    cycle = cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
+    return cycle.lacks_games and is_held_back(tables, endless.play) and not _has_urgent_work(tables, work_types, spare)
