@@ -62,7 +62,7 @@ def typing_error(month: Month) -> Caught:
     found = _until_rollback(month)
     last = leader.newest + 2 * AT_LAST
     month.run_until(lambda: leader.newest >= last)
-    is_undone = found is not None and not loss_elo(settings_of(leader.loop).get("params", {}))
+    is_undone = found is not None and not loss_elo(settings_of(leader.loop).params or {})
     has_gained = truth.elo_of(leader.tables.configs[leader.loop.key].model.hex()) > level
     return {"a typing error": is_undone and has_gained and leader.loop.state == ACTIVE}
 

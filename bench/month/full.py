@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgpack
 
 from bench.month.month import DAY_MS, SLOTS, WORKERS, Month
-from ringraft.games.loop_fields import GENERATION_GAMES
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.scheduling import claims
 from ringraft.state import commands as ops
 from ringraft.state.payloads import unpacked_map
@@ -118,7 +118,7 @@ class FullMonth(Month):
         generation_ms = self.generation_ms
         if work_type == "training":
             return float(TRAINING_SHARE * generation_ms * params[self.knobs.training] / defaults[self.knobs.training])
-        games = (self.leader.game.loop or {}).get("num_games", GENERATION_GAMES)
+        games = LoopSettings.of(self.leader.game.loop or {}).num_games
         game_ms = PLAY_SHARE * generation_ms * len(WORKERS) * SLOTS / games
         if work_type == "selfplay":
             game_ms *= params[self.knobs.selfplay] / defaults[self.knobs.selfplay]

@@ -17,7 +17,7 @@ from ringraft.base.topics import DEFAULT_TOPICS
 from ringraft.config import load_settings
 from ringraft.duties.notify.notices import Watch
 from ringraft.games import manifest
-from ringraft.games.loop_fields import with_defaults
+from ringraft.games.loop_settings import changed, with_defaults
 from ringraft.problems import strength, training, work
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.problem import Problem
@@ -37,7 +37,6 @@ from ringraft.training.controller.run import decide
 from ringraft.training.controller.strength import strength_in
 from ringraft.training.history.lines import Line, Verdicts, verdict_of
 from ringraft.training.history.loops import settings_of
-from ringraft.training.planners.loop import changed
 from ringraft.training.ratings.fit import Fitted, rate_pool
 from ringraft.training.ratings.pool import Pool
 from ringraft.training.stages.results import result_of
@@ -119,7 +118,7 @@ class Leader:
     def set(self, *, params: Mapping[str, Any] | None = None, **fields: Any) -> None:
         """Do what ``ringraft loop set`` does."""
         if params is not None:
-            fields["params"] = {**settings_of(self.loop).get("params", {}), **params}
+            fields["params"] = {**(settings_of(self.loop).params or {}), **params}
         changes = unpacked_map(self.loop.changes) | fields
         order = order_of(self.tables, LOOP, changed(unpacked_map(self.loop.settings), changes))
         self.do(ops.ChangeLoop(LOOP, msgpack.packb(changes), self.loop.changes, order))

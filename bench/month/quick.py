@@ -41,7 +41,7 @@ class QuickMonth(Month):
     def _train(self) -> str:
         leader, tables, key = self.leader, self.leader.tables, self.leader.loop.key
         parent = generations.generation(tables, key, generations.head(tables, key))
-        loss_elo = self.loss_elo(settings_of(leader.loop).get("params", {}))
+        loss_elo = self.loss_elo(settings_of(leader.loop).params or {})
         model = bytes.fromhex(self.truth.train(None if parent is None else parent.model.hex(), loss_elo))
         ancestry, number = generations.ancestry_of(tables, key), leader.newest + 1
         generation = GenerationRecord(key, number, model, leader.wall_ms, has_state=True, state=(model,))

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
-
 from ringraft.base.schema import (
     NAME,
     Array,
@@ -87,6 +85,8 @@ REQUIREMENTS = Object(
 
 def packed_requirements(needs: Mapping[str, Any]) -> bytes:
     """Encode requirements canonically: no nulls, one form for each requirement, empty if there are none."""
+    import msgspec  # The help imports this module for its schemas.
+
     out = {name: canonical_amount(needs[name]) for name in ("cpus", "memory_gb") if needs.get(name) is not None}
     gpu = needs.get("gpu")
     if isinstance(gpu, str):

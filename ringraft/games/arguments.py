@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.base.schema import (
     ID,
     INTEGER_MAX,
@@ -19,6 +20,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
+from ringraft.games.work_types import STAGE_NAMES
 
 GAMES_MAX: Final = 5000
 """Maximum games in one item, so that its seeds and winners fit in a result."""
@@ -99,6 +101,15 @@ JUDGING_FIELDS: Final[Mapping[str, Field]] = {
     ),
 }
 """The fields that loops and campaigns have in common for judging a model."""
+
+NEEDS: Final[Mapping[str, Field]] = {
+    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings."),
+    "stage_requirements": Field(
+        Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
+        "Requirements per stage, such as training. They override `requirements`, and both override the game's own.",
+    ),
+}
+"""The fields with which every plan chooses its workers."""
 
 GAME_FIELDS: Final = {
     "board_type": Field(ID, "A built-in or a registered game; `GET /games` lists them.", required=True, refers=True),

@@ -30,9 +30,10 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document
-from ringraft.games.description import OPTIONS, PLAYERS_DEFAULT
+from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
-from ringraft.games.loop_fields import LOOP_FIELDS
+from ringraft.games.loop_settings import SETTINGS, fields_where
+from ringraft.games.loop_traits import GameDefault
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.worker.files.artifacts import data_matcher
@@ -126,14 +127,11 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
 }
 """The fields that only one stage has."""
 _LOOP: Final = Object(
-    {name: field for name, field in LOOP_FIELDS.items() if name not in OPTIONS},
+    fields_where(lambda setting: setting.traits.game_default is GameDefault.UNDER_LOOP),
     refused={
-        **dict.fromkeys((*OPTIONS, "params"), "has its default under params, at the top of the file"),
-        **dict.fromkeys(("requirements", "stage_requirements"), "has its default under each stage's requirements"),
-        **dict.fromkeys(
-            ("board_type", "num_players", "name", "from", "games_from", "model", "seed"),
-            "belongs to one run; give it to 'ringraft loop start'",
-        ),
+        name: setting.traits.game_default.value
+        for name, setting in SETTINGS.items()
+        if setting.traits.game_default is not GameDefault.UNDER_LOOP
     },
 )
 GAME: Final = Object(

@@ -10,7 +10,6 @@ from typing import Any, Final
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.games.description import players_of
-from ringraft.games.loop_fields import THRESHOLD
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
 from ringraft.problems.training import Training, trainings
 from ringraft.state.payloads import unpacked_map
@@ -76,7 +75,7 @@ def _undecided(training: Training, loop: LoopRecord) -> Problem | None:
 def _draws(training: Training, loop: LoopRecord) -> Problem | None:
     records = [entry["record"] for entry in last_rejected(training.tables, loop) if "record" in entry]
     total = sum((Tally(*record) for record in records), Tally())
-    test = MinScore(settings_of(loop).get("threshold", THRESHOLD), players_of(loop.class_key))
+    test = MinScore(settings_of(loop).threshold, players_of(loop.class_key))
     if len(records) < REJECTED_MIN or not is_held_back_by_draws(total, test):
         return None
     drawn_share = total.draws / total.games

@@ -19,6 +19,7 @@ from ringraft.state.records import DONE, PAUSED, Check, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.training.controller import recovery, safeguards
+from ringraft.training.history.changes import before_changes
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
 from ringraft.training.ratings.decline import FLAT_ELO, RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
@@ -92,7 +93,7 @@ def _plateau_of_loop(training: Training, loop: LoopRecord) -> Problem | None:
         return None
     problem = _plateau(training)
     # Such a loop tells of its pause.
-    return replace(problem, notice=None) if settings_of(loop).get("on_plateau") == "pause" else problem
+    return replace(problem, notice=None) if settings_of(loop).on_plateau == "pause" else problem
 
 
 def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
@@ -141,7 +142,7 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
 
 def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
     """Return the generation to go back to, and what has changed since. If nothing has, a recent change is suspected."""
-    earlier = protection.before_changes(tables, loop.key)
+    earlier = before_changes(tables, loop.key)
     for number in (strongest, *(one for one in earlier if 0 < strongest - one <= NEW_CHANGE_GENERATIONS)):
         generation = generations.generation(tables, loop.key, number)
         if generation is not None and (changed := recovery.changed_since(tables, loop, generation)):
@@ -195,7 +196,7 @@ def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
     budget = math.ceil(BUDGET_FACTOR * safeguards.dollars_spent(training.tables, loop))
     fix = f"to go on, run ringraft loop set {run_or_id(training.tables, loop)} budget={budget}"
     problem = training.problem(Kind.LOOP_BUDGET_SPENT, WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)
-    told = f"loop_budget_spent:{loop.loop_id}:{settings_of(loop).get('budget')}"
+    told = f"loop_budget_spent:{loop.loop_id}:{settings_of(loop).budget}"
     return replace(problem, notice=Notice("budget", f"{training.key} has spent its budget", (told,)))
 
 

@@ -45,7 +45,7 @@ def params_of_run(tables: Tables, key: str) -> Params | None:
     loop, campaign = newest_loop(tables, key), _newest_campaign(tables, key, (TRAINING, GAMES))
     if campaign is not None and (loop is None or (loop.has_ended and _has_taken_over(campaign, loop.created_wall_ms))):
         return params_of(unpacked_map(campaign.order.config))
-    return None if loop is None else params_of(settings_of(loop))
+    return None if loop is None else settings_of(loop).params or {}
 
 
 def _has_taken_over(campaign: CampaignRecord, since_wall_ms: int) -> bool:

@@ -12,6 +12,7 @@ from ringraft.api.training.generations import check_files
 from ringraft.api.training.older_games import open_volumes
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import shown
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.state.commands import Fork, SetGamesFrom
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
@@ -24,12 +25,13 @@ from ringraft.training.history.loops import settings_of
 
 def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     """The key that a loop's ``games_from`` names; empty if it has none. Raises Problem."""
-    if (name := config.get("games_from")) is None:
+    settings = LoopSettings.of(config)
+    if (name := settings.games_from) is None:
         return ""
     source = model_names.key_of(tables, name, key.partition(SEPARATOR)[0])
     if source is None:
         raise Problem("not_found", f"/games_from {shown(name)} names no run; `ringraft dataset list` shows them")
-    if not config.get("endless") and not games_of(tables, source).totals[0]:
+    if not settings.endless and not games_of(tables, source).totals[0]:
         raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
     return source
 
@@ -79,7 +81,7 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     parent, found = newest_loop(tables, forked_from[0]), []
     if parent is not None and not config.get("keep_settings"):
         fixed = game_catalog.of_config(tables, {"board_type": game_name(_variant(key))}).fixed_params
-        if names := sorted(params_of(settings_of(parent)).keys() - params_of(config).keys() - fixed):
+        if names := sorted((settings_of(parent).params or {}).keys() - params_of(config).keys() - fixed):
             unless = "unless you give them, or keep_settings=true"
             found.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
     if _variant(key) != _variant(forked_from[0]):

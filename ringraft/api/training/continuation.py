@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from ringraft.api.games import game_catalog
 from ringraft.api.training.branches import fork_point
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
-from ringraft.games.loop_fields import SAFEGUARDS, with_defaults
+from ringraft.games.loop_settings import SETTINGS, fields_where, with_defaults
+from ringraft.games.loop_traits import GameDefault, Warn
 from ringraft.state.records import GenerationRecord, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
@@ -26,8 +27,8 @@ from ringraft.training.history.loops import settings_of
 
 KEEP = "keep_settings"
 FIELDS = {KEEP: Field(Boolean(), "Take omitted settings from those that trained the generation it goes on from.")}
-UNCOMPARED = ("generations", "final_games", "games_from")
-"""The first two say when a loop ends, and the last has a warning of its own."""
+KEPT = fields_where(lambda setting: setting.traits.can_change or setting.traits.game_default is GameDefault.UNDER_LOOP)
+"""The settings that ``keep_settings`` takes over. The others say which run a loop trains, and where it starts."""
 
 
 def last_trainer(tables: Tables, key: str) -> LoopRecord | None:
@@ -47,8 +48,8 @@ def _trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | No
     return None if loop is None else as_it_trained(tables, loop, generation)
 
 
-def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
-    """Fill a request with those ``names`` of the old settings that it leaves out. Raises Problem."""
+def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    """Fill a request with the old settings that it leaves out. Raises Problem."""
     run, number = key, generations.head(tables, key)
     if "from" in body:
         run, number, _ = fork_point(tables, key, body)
@@ -56,7 +57,7 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any], names: Containe
     if generation is None or (earlier := _trainer_of(tables, generation)) is None:
         trained = body.get("from", key)
         raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {trained} is on record; leave it out")
-    kept = {name: value for name, value in settings_of(earlier).items() if name in names}
+    kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
     if earlier.class_key != key.partition(SEPARATOR)[0] and share_boards(tables, key, earlier.key):
         kept.pop("games_from", None)  # Games do not pass between variants.
     filled = with_defaults(kept, body)
@@ -72,14 +73,18 @@ def warnings(tables: Tables, loop: LoopRecord, body: Mapping[str, Any]) -> list[
     earlier = last_trainer(tables, loop.key)
     if earlier is None or not earlier.has_ended:
         return []
-    uncompared = {*UNCOMPARED, *(name for name in SAFEGUARDS if name in body)}
-    found = [one for one in differences(tables, earlier, given_settings(loop)) if one.name not in uncompared]
+    found = [one for one in differences(tables, earlier, given_settings(loop)) if _is_warned_of(one.name, body)]
     if not found:
         return []
     fix = f"cancel it, and start it with {KEEP}=true in their place"
     if all(one.old is not None for one in found):
         fix += f", or run {_set_line(loop, {one.name: one.old for one in found})}"
     return [f"this loop continues {loop.key}, but changes {text_of(found)}; to go on with the old settings, {fix}"]
+
+
+def _is_warned_of(name: str, body: Mapping[str, Any]) -> bool:
+    warns = SETTINGS[name].traits.warns if name in SETTINGS else Warn.ALWAYS
+    return warns is Warn.ALWAYS or (warns is Warn.IF_OMITTED and name not in body)
 
 
 def _set_line(loop: LoopRecord, values: Mapping[str, Any]) -> str:

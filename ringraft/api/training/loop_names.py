@@ -77,7 +77,7 @@ def _current(records: list[LoopRecord]) -> list[LoopRecord]:
 
 def _game_names(tables: Tables, record: LoopRecord) -> set[str]:
     """The names of a loop's game, board and variant."""
-    names = {str(settings_of(record).get("board_type", record.class_key)), record.class_key}
+    names = {settings_of(record).board_type or record.class_key, record.class_key}
     if board_of(tables, record.key):
         names.add(registered_name(tables, record.key))
     return {name.lower() for name in names}

@@ -25,7 +25,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import Anything, Checker, Fault, Field, Integer, Object
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.description import Description
-from ringraft.games.loop_fields import WINDOWS, with_defaults
+from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
@@ -44,19 +44,18 @@ from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
-from ringraft.training.history.loops import always_listed, best_of, first_fields, loop_view, settings_of
+from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
-from ringraft.training.planners import endless, loop
+from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.worker.task import ArgumentError
 
 BODY = replace(loop.BODY, fields={**loop.BODY.fields, **continuation.FIELDS})
-KIND = plans.Kind("loop", plans.with_needs(BODY), loop.Loop.of, report_running, STAGES)
-FIXED = ("board_type", "num_players", "name", "endless", "from", "model", "seed", continuation.KEEP)
-"""The fields that cannot be changed while a loop runs."""
+KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
+CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
+FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
 NAMED = {"id": LOOP}
-CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
     {
@@ -82,12 +81,12 @@ class Loops(plans.Plans):
         """Start a loop."""
         started, tables = await super().start(call), call.node.replica.machine.tables
         if (record := tables.loops.get(started["id"])) is not None:
-            config = settings_of(record)
+            config = config_of(record)
             takes_best = bool(record.order or record.experiment) or Game.of(config).description.loops_take_best
             started["warnings"] += lineage_warnings.of_trainer(
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
-            if (takes_best or config.get("model")) and not call.body.get(continuation.KEEP):
+            if (takes_best or settings_of(record).model) and not call.body.get(continuation.KEEP):
                 started["warnings"] += continuation.warnings(tables, record, call.body)
         return started
 
@@ -96,10 +95,10 @@ class Loops(plans.Plans):
         body = variants.with_game(tables, dict(call.body), STAGES)
         game = game_catalog.of_config(tables, body)
         _refuse_board_as_name(call.body, game)
-        safeguards.admit(call)
+        _check_version(tables, call.body)
         if body.pop(continuation.KEEP, False):
             key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
-            return continuation.with_kept(tables, key, body, {*CHANGEABLE, "endless"})
+            return continuation.with_kept(tables, key, body)
         return with_defaults(game.loop_defaults, body)
 
     def _needs_leader(self, body: Body) -> bool:
@@ -107,20 +106,21 @@ class Loops(plans.Plans):
 
     async def _first_op(self, call: Call, name: str, config: Body) -> Op:
         tables = call.node.replica.machine.tables
+        settings = LoopSettings.of(config)
         if why := why_no_windows(tables):
-            if config.get("endless") or loop.needs_dataset(config):
+            if settings.endless or loop.needs_dataset(settings):
                 wanted = f"name, endless, from, games_from, window_games, num_games above {GAMES_MAX} "
                 wanted += f"and a window above {loop.WINDOW_MAX}"
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await self._first_step(call, name, config)
         key = _key_of(config)
-        fork, best = branches.fork_of(call, key, config) if "from" in config else (None, best_of(tables, key))
+        fork, best = branches.fork_of(call, key, config) if settings.forked_from else (None, best_of(tables, key))
         trained = await newest_generation(call, key) if fork is None else fork.generation
         config = config | {"first_generation": trained + 1}
-        if fork is not None and not (config.get("endless") or "name" in config):
+        if fork is not None and not (settings.endless or settings.name):
             config["model"] = best  # A built-in game's loop would start from nothing.
         config, op = dict(sorted(config.items())), None
-        if config.get("endless"):
+        if settings.endless:
             config["promoted"] = best
             op = StartLoop(name, msgpack.packb(config), order_of(tables, name, config), trained, call.principal.name)
         first = op or await self._first_step(call, name, config)
@@ -137,17 +137,18 @@ class Loops(plans.Plans):
         return replace(add, item=replace(add.item, origin=Origin(name, 0, Purpose.STEP)))
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
-        names, kind = (
-            (endless.UNUSED, "an endless loop") if config.get("endless") else (endless.OWN, "a loop with an end")
-        )
-        idle = [f"{one} has no effect on {kind}" for one in names if one in call.body]
-        if config.get("games_from"):
-            idle += [f"{one} has no effect with games_from" for one in endless.OF_SELFPLAY if one in call.body]
+        settings = LoopSettings.of(config)
+        idle = [
+            f"{name} has no effect {kind}"
+            for kind in settings.kinds
+            for name, setting in SETTINGS.items()
+            if name in call.body and kind in setting.unused_in
+        ]
         branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
-        return super()._warnings(call, config) + idle + branched + safeguards.warnings(call, config)
+        return super()._warnings(call, config) + idle + branched + safeguards.warnings(call, settings)
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
-        return tuple(one for one in STAGES if one != GAMES or not config.get("games_from"))
+        return tuple(one for one in STAGES if one != GAMES or not LoopSettings.of(config).games_from)
 
     async def control(self, call: Call) -> LoopChanged:
         """Pause, resume or cancel a loop."""
@@ -162,9 +163,9 @@ class Loops(plans.Plans):
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
-        changed: LoopChanged = await commit(call, command, verb)
+        answer: LoopChanged = await commit(call, command, verb)
         record = call.node.replica.machine.tables.loops.get(name)
-        return changed if record is None else {**changed, "config": record.key}
+        return answer if record is None else {**answer, "config": record.key}
 
     async def recover(self, call: Call) -> LoopRecovered:
         """Take a loop back to a generation, with the settings and the code that trained it."""
@@ -175,7 +176,7 @@ class Loops(plans.Plans):
         record = tables.loops[name]
         before, protected_from = rules_of(tables, record.key), rollback_games.first_protected(tables, record.key)
         answer, _ = generations.try_rollback(tables, op.rollback)
-        why_paused = why_over_budget(tables, record, settings_of(record).get("budget"))
+        why_paused = why_over_budget(tables, record, settings_of(record).budget)
         verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(RECOVER))
         recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
         after = rules_of(call.node.replica.machine.tables, record.key)
@@ -202,22 +203,23 @@ class Loops(plans.Plans):
         if record is None:
             raise Problem("not_found", f"there is no loop {name} that can be changed")
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
-        config = loop.changed(unpacked_map(record.settings), changes)
-        safeguards.admit(call)
+        config = changed(unpacked_map(record.settings), changes)
+        _check_version(tables, call.body)
         order = None if record.order is None else order_of(tables, name, config)
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
-        lifts_budget = "budget" in call.body and why_over_budget(tables, record, config.get("budget")) is None
+        budget = LoopSettings.of_unchecked(config).budget
+        lifts_budget = "budget" in call.body and why_over_budget(tables, record, budget) is None
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             gate.check(tables, call.principal, op)  # A change that is refused must leave the source as it is.
             await branches.set_source(call, record.key, name, config)
-        changed: LoopChanged = await commit(call, call.command(verb, op), verb)
+        answer: LoopChanged = await commit(call, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
-        return {**changed, "config": record.key, "is_resumed": is_resumed, "warnings": self._warnings(call, config)}
+        return {**answer, "config": record.key, "is_resumed": is_resumed, "warnings": self._warnings(call, config)}
 
     def _changes(self, tables: Tables, record: LoopRecord, body: Body) -> Body:
         """The fields of the loop's config that a request changes. None removes a field. Raises Problem."""
-        given, before = {key: value for key, value in body.items() if key != "id"}, settings_of(record)
+        given, before = {key: value for key, value in body.items() if key != "id"}, config_of(record)
         if not given:
             raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
         if faults := CHANGES.faults(given):
@@ -257,8 +259,8 @@ class Loops(plans.Plans):
 
     def _view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
-        stuck = self._why_stuck(call, settings_of(record)) if record.state == ACTIVE else None
-        return loop_view(machine.tables, record, machine.item, stuck, CHANGEABLE)
+        stuck = self._why_stuck(call, config_of(record)) if record.state == ACTIVE else None
+        return loop_view(machine.tables, record, machine.item, stuck)
 
     def _why_stuck(self, call: Call, config: Body) -> str | None:
         """Explain why no worker can run one of the loop's stages; None if each has one."""
@@ -270,6 +272,14 @@ class Loops(plans.Plans):
         return next(
             (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
         )
+
+
+def _check_version(tables: Tables, request: Body) -> None:
+    """Raise Problem for a setting that an older voter would ignore when it leads."""
+    for name, setting in SETTINGS.items():
+        if name in request and tables.version < setting.since:
+            needs = f"{name} needs command version {setting.since}, but some voters have only {tables.version}"
+            raise Problem("upgrading", f"{needs}: upgrade them first")
 
 
 def _refuse_board_as_name(request: Body, game: Description) -> None:

@@ -16,7 +16,7 @@ from ringraft.api.training.progress import lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Array, Field, Integer, Object
-from ringraft.games.arguments import GAMES_PER_ITEM
+from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
 from ringraft.games.description import players_of
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
@@ -69,7 +69,7 @@ class Matches(plans.Plans):
             "board_type": known.get("board_type", variant.rpartition("_")[0]),
             "num_players": players,
             **({"params": found} if (found := params if configs[0] else second) else {}),
-            **{name: known[name] for name in plans.NEEDS if name in known},
+            **{name: known[name] for name in NEEDS if name in known},
             "candidate": agents[0],
             "opponents": [agents[1]],
             "num_games": games,

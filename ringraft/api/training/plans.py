@@ -24,10 +24,9 @@ from ringraft.api.work.unrated_matches import exclude_if_unequal
 from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
+from ringraft.games.arguments import NEEDS
 from ringraft.games.description import OPTIONS, Description
-from ringraft.games.work_types import STAGE_NAMES
 from ringraft.responses.parts import Json, Page
 from ringraft.responses.training import (
     Gauntlet,
@@ -70,13 +69,6 @@ LIST_DEFAULT, LIST_MAX = 50, 200
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
-NEEDS = {
-    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings."),
-    "stage_requirements": Field(
-        Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
-        "Requirements per stage, such as training. They override `requirements`, and both override the game's own.",
-    ),
-}
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
 from ringraft.auth.problems import Problem
-from ringraft.games.loop_fields import SAFEGUARDS
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.problems.strength import generation_to_recover
 from ringraft.state.commands import RecoverLoop
 from ringraft.state.model import Rejected
@@ -22,25 +20,14 @@ from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.loops import settings_of
 
 
-def admit(call: Call) -> None:
-    """Raise Problem if the cluster cannot have the requested safeguards."""
-    if given := [name for name in SAFEGUARDS if name in call.body]:
-        _check_version(call.node.replica.machine.tables, given[0])
-
-
-def _check_version(tables: Tables, what: str) -> None:
-    if tables.version < protection.PROTECTION_SINCE:
-        raise Problem("upgrading", f"{what} needs release 0.5 on every voter: upgrade them first")
-
-
-def warnings(call: Call, config: Mapping[str, Any]) -> list[str]:
+def warnings(call: Call, settings: LoopSettings) -> list[str]:
     """Name the safeguards that cannot work."""
     tables, found = call.node.replica.machine.tables, []
     has_prices = bool(tables.pools) or any(node.price is not None for node in tables.nodes.values())
-    if config.get("budget") and not has_prices:
+    if settings.budget and not has_prices:
         found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
-    if config.get("rating_share") == 0:
-        active = (name for name in ("on_collapse", "on_plateau") if config.get(name, "warn") != "warn")
+    if settings.rating_share == 0:
+        active = (name for name in ("on_collapse", "on_plateau") if settings.value_of(name) != "warn")
         found += (f"with rating_share=0, {name} sees only the games of a gate" for name in active)
     return found
 
@@ -50,14 +37,15 @@ def check_budget(tables: Tables, loop_id: str) -> None:
     loop = tables.loops.get(loop_id)
     if loop is None or loop.state != PAUSED:
         return
-    if (why := why_over_budget(tables, loop, settings_of(loop).get("budget"))) is not None:
+    if (why := why_over_budget(tables, loop, settings_of(loop).budget)) is not None:
         raise Problem("conflict", f"{loop_id} stays paused, because {why}: raise budget with 'ringraft loop set'")
 
 
 def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
     """Return the command of ``loop recover``, and its warnings. Raises Problem."""
     tables = call.node.replica.machine.tables
-    _check_version(tables, "loop recover")
+    if tables.version < protection.PROTECTION_SINCE:
+        raise Problem("upgrading", "loop recover needs release 0.5 on every voter: upgrade them first")
     loop = tables.loops.get(loop_id)
     if loop is None:
         raise Problem("not_found", f"there is no loop {loop_id} that can be changed")

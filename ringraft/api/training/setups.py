@@ -13,9 +13,9 @@ from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.training.history import loops
 from ringraft.training.history.experiments import NAMES_SHOWN, UNNAMED, keys_of, newest_loop
 from ringraft.training.history.lines import Line
-from ringraft.training.history.loops import settings_of
 
 EXPERIMENT: Final = String(ID_CHARS_MAX, 1, what="a run's name")
 WHAT: Final = f"Names of runs; `{UNNAMED}` is the run without a name."
@@ -39,7 +39,7 @@ def key_of_name(tables: Tables, variant: str, name: str) -> str:
 async def config_of(call: Call, key: str, line: Line) -> tuple[LoopRecord | None, Json]:
     """The experiment's newest loop and its config. Without a loop, the config of its newest training."""
     if (record := newest_loop(call.node.replica.machine.tables, key)) is not None:
-        return record, settings_of(record)
+        return record, loops.config_of(record)
     work_id = next((row["work_id"] for row in reversed(line.rows) if row["work_id"]), None)
     item = await find_item(call, work_id) if work_id else None
     config = item["config"] if item is not None and isinstance(item["config"], dict) else {}

@@ -14,11 +14,14 @@ from ringraft.state.training.trainers import in_flight
 CHANGES_SINCE = 9
 PARAMS_PREFIX = "params."
 VALUE_CHARS_SHOWN = 60
-_NO_SETTINGS = frozenset(
+UNRECORDED = frozenset(
     {"planner", "source", "baselines", "board_type", "num_players", "name", "endless", "from", "model", "seed"}
     | {"params", "first_generation", "promoted"}
 )
-"""The fields of a loop's config that ``loop set`` cannot change. Each of the ``params`` is a setting of its own."""
+"""The fields of a loop's config that ``loop set`` cannot change. Each of the ``params`` is a setting of its own.
+
+Digests depend on this list, so it is frozen. A test holds it against ``games.loop_settings``.
+"""
 
 
 class Difference(NamedTuple):
@@ -47,7 +50,7 @@ def differences_in(change: RunChange) -> list[Difference]:
 def given_settings(loop: LoopRecord) -> dict[str, Any]:
     """Return the settings that a loop has now, without defaults. A parameter is named like ``params.visits``."""
     config = unpacked_map(loop.settings) | unpacked_map(loop.changes)
-    settings = {str(name): value for name, value in config.items() if name not in _NO_SETTINGS and value is not None}
+    settings = {str(name): value for name, value in config.items() if name not in UNRECORDED and value is not None}
     return settings | named_params(config.get("params"))
 
 

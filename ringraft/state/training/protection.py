@@ -1,15 +1,14 @@
-"""Reads what protects a run: its strongest models, a confirmed fall, and the generations before its changes."""
+"""Reads what protects a run: its strongest models, and a confirmed fall."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringraft.state.training import changes, generations
+from ringraft.state.training import generations
 from ringraft.state.training.records import (
     Check,
     GenerationRecord,
     LoopRecord,
-    RunChange,
     StopCause,
     Strength,
     TrainingTables,
@@ -18,11 +17,6 @@ from ringraft.state.training.records import (
 PROTECTION_SINCE = 9
 LASTING_SINCE = 10
 """The version since which a check plays several generations, against a typical one."""
-STEERING = frozenset(
-    {"on_collapse", "on_plateau", "budget", "generations", "final_games", "games_from"}
-    | {"requirements", "stage_requirements"}
-)
-"""The settings that say where and how long a run trains, and not how. Going back leaves them as they are."""
 
 
 def strength_of(tables: TrainingTables, key: str) -> Strength | None:
@@ -90,20 +84,3 @@ def line_to(tables: TrainingTables, key: str, number: int) -> Iterator[Generatio
 def can_go_back_to(tables: TrainingTables, generation: GenerationRecord) -> bool:
     is_whole = bool(generation.state) or not generation.has_state
     return is_whole and not generations.is_abandoned(tables, generation.key, generation.number)
-
-
-def before_changes(tables: TrainingTables, key: str) -> Iterator[int]:
-    """Yield the generations from which other settings or other code went on, newest first and each once."""
-    seen = set()
-    for change in filter(_concerns_training, reversed(changes.changes_of(tables, key))):
-        first = generations.generation(tables, key, changes.first_with(tables, key, change))
-        if first is None or first.parent_key or first.parent in seen:
-            continue
-        seen.add(first.parent)
-        parent = generations.generation(tables, key, first.parent)
-        if parent is not None and can_go_back_to(tables, parent):
-            yield parent.number
-
-
-def _concerns_training(change: RunChange) -> bool:
-    return change.versions is not None or any(one.name not in STEERING for one in changes.differences_in(change))

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ringraft.base.schema import Checker, Object
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.description import Description, Params, Tuning
-from ringraft.games.loop_fields import EPOCHS, FIRST_SIMULATIONS, PLAY_SIMULATIONS
+from ringraft.games.loop_settings import EPOCHS, FIRST_SIMULATIONS, PLAY_SIMULATIONS
 from ringraft.state.training.games import OPEN_SPIEL
 from ringraft.training.builtin import arguments, openspiel
 from ringraft.training.builtin.boards import BOARDS, Board, board

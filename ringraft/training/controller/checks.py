@@ -18,9 +18,8 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import protection
 from ringraft.state.training.decide.change import newest_loop
 from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
-from ringraft.training.history.loops import settings_of
+from ringraft.training.history.loops import config_of, first_generation_of
 from ringraft.training.plan_item import WORK_TYPE
-from ringraft.training.planners.game import GAME_KEYS
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.planning import PLANNER_FAULTS
 from ringraft.training.ratings import decline
@@ -69,8 +68,7 @@ def _follow(tables: Tables, check: Check) -> Check:
 
 
 def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | None:
-    config = settings_of(loop)
-    if strength.generation < config.get("first_generation", 1):
+    if strength.generation < first_generation_of(loop):
         return None
     suspects = [tables.generations[loop.key, number].model for number in strength.suspects or (strength.generation,)]
     ancestors = (number for number in strength.strongest if tables.generations[loop.key, number].model not in suspects)
@@ -79,16 +77,16 @@ def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | 
         return None
     work_id = f"{loop.loop_id}.g{strength.generation}.check"
     check = Check(loop.loop_id, strength.generation, strongest, work_id, reference=strength.reference)
-    settings = Loop.of(config)
-    gauntlet = {name: config[name] for name in GAME_KEYS if name in config} | decline.CHECK
+    resolved = Loop.of(config_of(loop))
+    gauntlet = {**resolved.game_fields, **decline.CHECK}
     gauntlet |= {
         "planner": "gauntlet",
         "candidate": tables.generations[loop.key, check.opponent].model.hex(),
         "opponents": [model.hex() for model in dict.fromkeys(suspects)],
-        "games_per_item": min(settings.games_per_item, GAMES_PER_ITEM),
+        "games_per_item": min(resolved.games_per_item, GAMES_PER_ITEM),
     }
-    if settings.simulations is not None:
-        gauntlet["simulations"] = settings.simulations
+    if resolved.settings.simulations is not None:
+        gauntlet["simulations"] = resolved.settings.simulations
     step = NewItem(
         WORK_TYPE,
         msgpack.packb(gauntlet),

@@ -15,7 +15,7 @@ from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.history.leaderboard import workers_view
-from ringraft.training.history.loops import best_of, settings_of
+from ringraft.training.history.loops import best_of, first_generation_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.stages.resolve import GAME_REMOVED
@@ -79,7 +79,7 @@ def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
     """An earlier loop's models do not count until this one is known to descend from them."""
     record = tables.strengths.get(loop.key)
     strongest = protection.strongest_of(tables, loop.key)
-    if record is None or not strongest or record.strength.generation < settings_of(loop).get("first_generation", 1):
+    if record is None or not strongest or record.strength.generation < first_generation_of(loop):
         return {}
     current = protection.strength_of(tables, loop.key)
     return {
@@ -89,7 +89,7 @@ def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
 
 
 def _read_match_program(tables: Tables, config: dict[str, Any], variant: str) -> dict[str, bool]:
-    """The fields of ``Judge`` that describe the program which plays the game's matches."""
+    """The fields of ``Standing`` that describe the program which plays the game's matches."""
     source, registered = catalog.of_plan(config).source, game_of_variant(tables, variant)
     if source != catalog.BUNDLE or registered is None:
         return {"program_seats": source != catalog.BUILT_IN}

@@ -10,6 +10,7 @@ from ringraft.state.records import AncestryRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops, protection
 from ringraft.state.training.trainers import MIXING_SHOWN_MS
+from ringraft.training.history.changes import before_changes
 
 NEWEST_STATES: Final = 3
 EARLY_STATE_LIFE: Final = 16
@@ -41,7 +42,7 @@ def _rank_states(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> 
         *newest_first[:1],
         *_strongest(tables, ancestry.key),
         *(number for number in newest_first if number in wanted),
-        *islice(protection.before_changes(tables, ancestry.key), CHANGES_KEPT),
+        *islice(before_changes(tables, ancestry.key), CHANGES_KEPT),
         *protection.strongest_of(tables, ancestry.key),
         *newest_first[:NEWEST_STATES],
         *before_versions[:CHANGES_KEPT],
@@ -53,7 +54,7 @@ def _rank_states(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> 
 
 def with_kept_window(tables: Tables, key: str) -> list[int]:
     """Return the generations whose games stay too: the strongest, and those before the last changes."""
-    return sorted({*_strongest(tables, key), *islice(protection.before_changes(tables, key), CHANGES_KEPT)})
+    return sorted({*_strongest(tables, key), *islice(before_changes(tables, key), CHANGES_KEPT)})
 
 
 def _strongest(tables: Tables, key: str) -> list[int]:

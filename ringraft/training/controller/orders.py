@@ -13,12 +13,15 @@ from ringraft.state.records import CampaignOrder, EndlessOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import game_of
 from ringraft.training.planners.endless import Endless
+from ringraft.training.planners.loop import Loop
 
 
 def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> EndlessOrder:
     """Raises ArgumentError."""
-    parts = Endless.of(config)
-    variant = parts.loop.game.description.variant(config)
+    loop = Loop.of(config)
+    settings = loop.settings
+    parts = Endless.of(loop)
+    variant = loop.game.description.variant(config)
 
     def campaign(item: Mapping[str, Any]) -> CampaignOrder:
         return CampaignOrder(
@@ -26,22 +29,22 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
             msgpack.packb(item["config"]),
             variant,
             requirements=packed_requirements(item.get("requirements", {})),
-            experiment=config.get("name", ""),
+            experiment=settings.name or "",
             loop=loop_id,
             takes_best=True,
         )
 
-    play = replace(campaign(parts.play), item_units=parts.loop.games_per_item)
+    play = replace(campaign(parts.play), item_units=loop.games_per_item)
     train = replace(
         campaign(parts.train),
         priority=parts.train["priority"],
-        games=parts.loop.games,
+        games=settings.num_games,
         window=1,
-        window_games=parts.loop.window.get("window_games", 0),
-        window_files=parts.loop.window.get("window", 0),
+        window_games=loop.window.get("window_games", 0),
+        window_files=loop.window.get("window", 0),
     )
     # A trainer with a state goes on from it whatever the gate decides, so it need not wait for the decision.
     game = game_of(tables, train.work_type, variant)
     gates_max = 2 if game is not None and game.has_state else 1
     gate, opening = msgpack.packb(parts.gate), msgpack.packb(parts.opening)
-    return EndlessOrder(play, train, gate, opening, gates_max, config.get("lead_games", 0))
+    return EndlessOrder(play, train, gate, opening, gates_max, settings.lead_games)

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 import msgpack
 
+from ringraft.games.loop_settings import SETTINGS, changed, is_restored
+from ringraft.games.loop_traits import Stage
 from ringraft.state.commands import ChangeLoop, ControlLoop, ExcludeGames, RecoverLoop, RestoreGame, RollBack
 from ringraft.state.model import Rejected
 from ringraft.state.payloads import unpacked_map
@@ -22,7 +24,7 @@ from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
 from ringraft.training.controller.orders import order_of
-from ringraft.training.planners.loop import Loop, changed
+from ringraft.training.planners.loop import Loop
 from ringraft.worker.task import ArgumentError
 
 WHY_EXCLUDED: Final = "played with settings or code that were taken back"
@@ -86,8 +88,8 @@ def _settings_of(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> 
 
 def _settings_before(loop: LoopRecord, later: Sequence[RunChange]) -> dict[str, Any]:
     then = changes.settings_before(loop, later)
-    steering = {name: value for name, value in changes.given_settings(loop).items() if name in protection.STEERING}
-    return {name: value for name, value in then.items() if name not in protection.STEERING} | steering
+    kept = {name: value for name, value in changes.given_settings(loop).items() if not is_restored(name)}
+    return {name: value for name, value in then.items() if is_restored(name)} | kept
 
 
 def _versions(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> tuple[int, int] | None:
@@ -136,7 +138,7 @@ def _as_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def _reaches_self_play(tables: Tables, loop: LoopRecord, difference: Difference) -> bool:
     if not difference.name.startswith(PARAMS_PREFIX):
-        return difference.name == "simulations"
+        return difference.name in SETTINGS and Stage.SELFPLAY in SETTINGS[difference.name].affects
     game = game_of_variant(tables, loop.class_key)
     used = None if game is None else unpacked_map(game.description).get("play_params")
     return used is None or difference.name.removeprefix(PARAMS_PREFIX) in used

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.outcomes import format_dollars
 from ringraft.state.commands import Op, StopLoop
@@ -16,7 +16,7 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.games import loops_of
 from ringraft.training.controller import recovery
-from ringraft.training.history.loops import settings_of
+from ringraft.training.history.loops import first_generation_of, settings_of
 from ringraft.training.ratings.decline import recent_generations
 
 BY: Final = "on_collapse"
@@ -31,12 +31,12 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
     """Return the command with which an active loop protects itself, or None if it goes on as it is."""
     settings = settings_of(loop)
     if (fall := unanswered_fall(tables, loop)) is not None:
-        if settings["on_collapse"] == "pause":
+        if settings.on_collapse == "pause":
             return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED)
         return _go_back(tables, loop, fall, now_wall_ms)
-    if (why := why_over_budget(tables, loop, settings.get("budget"))) is not None:
+    if (why := why_over_budget(tables, loop, settings.budget)) is not None:
         return _stop(tables, loop, StopCause.BUDGET, why)
-    if settings.get("on_plateau") == "pause" and _has_plateau(tables, loop):
+    if settings.on_plateau == "pause" and _has_plateau(tables, loop):
         return _stop(tables, loop, StopCause.PLATEAU, "its models have stopped improving")
     return None
 
@@ -46,17 +46,16 @@ def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
     fall = protection.fall_of(tables, loop.key)
     if fall is None or fall.loop_id != loop.loop_id or loop.state != ACTIVE:
         return None
-    return fall if settings_of(loop).get("on_collapse") in ("pause", "rollback") else None
+    return None if settings_of(loop).on_collapse == "warn" else fall
 
 
 def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
     return cost_of_loop(tables, loop)[0] / BILLION
 
 
-def why_over_budget(tables: Tables, loop: LoopRecord, budget: Any) -> str | None:
-    """``budget`` is from a loop's settings, which are unchecked if its first step was added by hand."""
+def why_over_budget(tables: Tables, loop: LoopRecord, budget: float | None) -> str | None:
     spent = dollars_spent(tables, loop)
-    if not isinstance(budget, int | float) or spent < budget:
+    if budget is None or spent < budget:
         return None
     return f"it has spent {format_dollars(spent)} of its budget of {format_dollars(budget)}"
 
@@ -98,8 +97,7 @@ def _has_plateau(tables: Tables, loop: LoopRecord) -> bool:
     strength, check = protection.strength_of(tables, loop.key), protection.check_of(tables, loop.key)
     if strength is None or not strength.plateau_since or (check is not None and check.step):
         return False
-    first = settings_of(loop).get("first_generation")
-    began = max(first if isinstance(first, int) else 1, protection.stopped_at(loop, StopCause.PLATEAU))
+    began = max(first_generation_of(loop), protection.stopped_at(loop, StopCause.PLATEAU))
     return generations.head(tables, loop.key) >= began + recent_generations(began)
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Checker
+from ringraft.games.loop_settings import changed
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Origin, Purpose
@@ -24,7 +25,7 @@ from ringraft.state.training.games import with_game
 from ringraft.training.controller import failures, inputs
 from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD, WORK_TYPE
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.loop import changed
+from ringraft.training.planners.judging import Standing
 from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
 from ringraft.training.planners.steps import Step
 from ringraft.worker.task import ArgumentError
@@ -90,7 +91,7 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
 
 def _match_slots(tables: Tables, step: Item, config: Mapping[str, Any]) -> int:
     """Count the slots of the workers that can play the run's matches."""
-    game = Game.of(changed(config, config[CLUSTER_FIELD].get("changes", {})))
+    game = Game.of(changed(config, Standing.of(config).changes))
     match = _new_item(step, game.item("match", "match", "evaluation", {}))
     shape = ItemSpec("match", 0, with_game(tables, match), None, 0).shape
     return sum(tables.nodes[node_id].slots for node_id in able_workers(tables, shape))

@@ -1,21 +1,20 @@
-"""A run's changes of settings and code, as the API shows them."""
+"""A run's changes of settings and code, as the API shows them, and the generations from before them."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
+from ringraft.games.loop_settings import SETTINGS, is_restored
 from ringraft.responses.parts import RunChange
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import changes, generations
+from ringraft.state.training import changes, generations, protection
 from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.decide.change import newest_loop
 from ringraft.state.training.games import versions_of
-from ringraft.state.training.protection import STEERING
 from ringraft.state.view import rfc3339
-
-UNLABELLED = STEERING - {"games_from"}
 
 
 def changes_view(tables: Tables, key: str) -> list[RunChange]:
@@ -36,10 +35,29 @@ def changes_view(tables: Tables, key: str) -> list[RunChange]:
                 "settings": [{"name": one.name, "old": one.old, "new": one.new} for one in differences],
                 "version": None if versions is None else {"old": versions[0], "new": versions[1]},
                 "text": changes.text_of(differences, versions),
-                "label": changes.text_of([one for one in differences if one.name not in UNLABELLED], versions),
+                "label": changes.text_of([one for one in differences if _bears_on_learning(one.name)], versions),
             }
         )
     return rows
+
+
+def _bears_on_learning(name: str) -> bool:
+    return is_restored(name) or bool(SETTINGS[name].affects)
+
+
+def before_changes(tables: Tables, key: str) -> Iterator[int]:
+    """Yield the generations from which other settings or other code went on, newest first and each once."""
+    seen = set()
+    for change in reversed(changes.changes_of(tables, key)):
+        if change.versions is None and not any(is_restored(one.name) for one in changes.differences_in(change)):
+            continue
+        first = generations.generation(tables, key, changes.first_with(tables, key, change))
+        if first is None or first.parent_key or first.parent in seen:
+            continue
+        seen.add(first.parent)
+        parent = generations.generation(tables, key, first.parent)
+        if parent is not None and protection.can_go_back_to(tables, parent):
+            yield parent.number
 
 
 def original(tables: Tables, key: str, number: int) -> GenerationRecord | None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base.run_name import UNNAMED as UNNAMED
-from ringraft.games.loop_fields import THRESHOLD
+from ringraft.games.loop_settings import fields_where
 from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
@@ -15,17 +15,7 @@ from ringraft.training.planners.loop import Loop
 from ringraft.worker.task import ArgumentError
 
 NAMES_SHOWN: Final = 10
-SETTINGS: Final = (
-    "endless",
-    "from",
-    "games_from",
-    "window",
-    "window_games",
-    "gate",
-    "requirements",
-    "stage_requirements",
-)
-"""The fields of a loop that bear on what it learns, besides those in ``learning_settings``."""
+COMPARED: Final = fields_where(lambda setting: setting.traits.is_compared)
 
 
 def name_of(key: str) -> str:
@@ -62,21 +52,11 @@ def params_of(config: Mapping[str, Any]) -> Json:
 
 def learning_settings(config: Mapping[str, Any]) -> Json:
     try:
-        loop = Loop.of(config)
+        settings = Loop.of(config).settings
     except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
         return {}  # Its first step was added by hand.
-    found = {
-        "num_games": loop.games,
-        "simulations": loop.simulations,
-        "first_simulations": loop.first_simulations,
-        "epochs": loop.epochs,
-        "judge_games": loop.judge_games,
-        "threshold": config.get("threshold", THRESHOLD),
-        "rating_share": loop.judge.rating_share,
-        **{name: config.get(name) for name in SETTINGS},
-        "endless": bool(config.get("endless")),
-    }
-    return {name: value for name, value in found.items() if value is not None}
+    values = {name: settings.value_of(name) for name in COMPARED}
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def differing(maps: Sequence[Mapping[str, Any]]) -> list[str]:

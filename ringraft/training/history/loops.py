@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, cast
 
 from ringraft.games.description import players_of
-from ringraft.games.loop_fields import THRESHOLD
+from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopFigures, LoopReport
 from ringraft.state.payloads import unpacked_map
@@ -17,13 +18,12 @@ from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
-from ringraft.state.training.decide.loop import STAGES
+from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
 from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
 from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.plans import Lookup, progress_of
-from ringraft.training.planners import loop
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.ratings.statistics import between_two
 
@@ -44,8 +44,25 @@ def run_or_id(tables: Tables, record: LoopRecord) -> str:
     return record.key
 
 
-def settings_of(record: LoopRecord) -> Json:
-    return loop.changed(unpacked_map(record.settings), unpacked_map(record.changes))
+def config_of(record: LoopRecord) -> Json:
+    """Return a loop's config with its changes, for code that parses it or passes it on."""
+    return changed(unpacked_map(record.settings), unpacked_map(record.changes))
+
+
+def settings_of(record: LoopRecord) -> LoopSettings:
+    """Return the settings that a loop has now. Callers share them."""
+    return _read_settings(record.settings, record.changes)
+
+
+@lru_cache(maxsize=LOOPS_MAX)
+def _read_settings(settings: bytes, changes: bytes) -> LoopSettings:
+    return LoopSettings.of_unchecked(changed(unpacked_map(settings), unpacked_map(changes)))
+
+
+def first_generation_of(record: LoopRecord) -> int:
+    """Return the run's number of the first generation that a loop trains."""
+    first = unpacked_map(record.settings).get("first_generation")
+    return first if isinstance(first, int) else 1
 
 
 def best_of(tables: Tables, key: str) -> str | None:
@@ -68,11 +85,10 @@ def always_listed(tables: Tables) -> tuple[dict[str, LoopRecord], list[LoopRecor
     return current, sorted(ended, key=lambda one: one.created_wall_ms, reverse=True)
 
 
-def loop_view(
-    tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | None, changeable: Container[str]
-) -> Loop:
-    """``stuck`` is why no worker can run one of its stages. ``changeable`` has the names of its settings."""
-    config, usage, has_failed = settings_of(record), tables.loop_usage[record.loop_id], record.state == FAILED
+def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | None) -> Loop:
+    """``stuck`` is why no worker can run one of its stages."""
+    usage, has_failed = tables.loop_usage[record.loop_id], record.state == FAILED
+    settings = settings_of(record)
     report = _endless_report(tables, record) if record.order else cast(LoopReport, _step_report(record, lookup))
     if record.state != ACTIVE:
         report["state"] = record.state.lower()
@@ -94,33 +110,40 @@ def loop_view(
     return {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
-        **first_fields(config),
+        **first_fields(config_of(record)),
         "config": record.key,
         **report,
-        "threshold": config.get("threshold", THRESHOLD),
+        "threshold": settings.threshold,
         "games": usage.games,
         "abandoned": abandoned_view(tables, record.key),
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         **cost_view(cost_of_loop(tables, record)),
         "traffic": traffic_view(usage.traffic),
-        "settings": {key: value for key, value in config.items() if key in changeable and key != "params"},
+        "settings": _changeable(settings),
         "changes": unpacked_map(record.changes),
         "created_at": rfc3339(record.created_wall_ms),
         "ended_at": rfc3339(record.changed_wall_ms if record.has_ended else None),
     }
 
 
+def _changeable(settings: LoopSettings) -> Json:
+    """The settings that ``loop set`` takes, as they were given. The parameters are shown apart."""
+    given = settings.given
+    return {name: value for name, value in given.items() if SETTINGS[name].traits.can_change and name != "params"}
+
+
 def first_fields(config: Mapping[str, Any]) -> LoopFigures:
     """The fields that a loop's status has before its first step has run."""
+    settings = LoopSettings.of_unchecked(config)
     return {
-        "name": config.get("name"),
-        "board_type": config.get("board_type"),
-        "num_players": config.get("num_players"),
-        "params": config.get("params") or {},
-        "endless": bool(config.get("endless")),
-        "games_from": config.get("games_from"),
-        "forked_from": config.get("from"),
+        "name": settings.name,
+        "board_type": settings.board_type,
+        "num_players": settings.num_players,
+        "params": dict(settings.params or {}),
+        "endless": settings.endless,
+        "games_from": settings.games_from,
+        "forked_from": settings.forked_from,
         "generation": 0,
         "first_generation": config.get("first_generation", 1),
         "best": None,
@@ -135,7 +158,7 @@ def _step_report(record: LoopRecord, lookup: Lookup) -> Json:
         return report
     if not report and step["work_id"] == record.loop_id:
         return {"state": step["state"].lower()}
-    step = {**step, "config": loop.changed(step["config"], unpacked_map(record.changes))}
+    step = {**step, "config": changed(step["config"], unpacked_map(record.changes))}
     return report | {"next": step["work_id"]} | progress_of(step, report_running, lookup)
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.state.model import AVOIDED_NODES_MAX
 from ringraft.state.training.match_counts import void_games
-from ringraft.training.planners.judging import Judge, MinScore, Standing
+from ringraft.training.planners.judging import Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked, Share, checked
 from ringraft.training.ratings.results import model_of
@@ -52,10 +52,10 @@ def stored_counts(tally: Tally) -> list[float]:
 class Ledger:
     """The games of one candidate against its opponents."""
 
-    def __init__(self, judge: Judge, config: Mapping[str, Any], totals: Mapping[str, Tally]) -> None:
-        """``totals`` has the games of earlier steps for each opponent, in a fixed order."""
-        known, opponents = config.get(FIELD, {}), list(totals)
-        self._judge, self._standing = judge, Standing.of(config)
+    def __init__(self, judge: Judge, stored: Mapping[str, Any] | None, totals: Mapping[str, Tally]) -> None:
+        """``stored`` is the last step's ``FIELD``. ``totals`` has the earlier games by opponent, in a fixed order."""
+        known, opponents = stored or {}, list(totals)
+        self._judge, self._standing = judge, judge.standing
         self.totals = dict(totals)
         """All games, including those that do not count."""
         self.extra_games: int = known.get("extra", 0)

@@ -33,6 +33,7 @@ from ringraft.games.arguments import (
     NAMED_AGENT,
     PARAMS,
     PLAYERS,
+    RATING_SHARE,
     SPRT_FIELDS,
 )
 from ringraft.state.training.results import with_replaced
@@ -111,7 +112,7 @@ class Gauntlet:
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
         """Parse a validated request body. Raises ArgumentError if the fields contradict each other."""
-        game = Game.of(config)
+        game, standing = Game.of(config), Standing.of(config)
         if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
             raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
         try:
@@ -126,7 +127,8 @@ class Gauntlet:
             raise ArgumentError(str(fault)) from fault
         games = config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX))
         # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
-        gate = Gate.of(config if config.get("opponents") == [] else {"gate": True, **config}, game, test, games)
+        is_wanted = config.get("gate", None if config.get("opponents") == [] else True)
+        gate = Gate.of(game, standing, test, games, is_wanted=is_wanted)
         if "threshold" in config and not gate.is_open:
             # An endless loop judges as any loop does: by one match, and its first model only has to play.
             is_first = "round" not in config and config.get("promoted") is None
@@ -138,10 +140,11 @@ class Gauntlet:
         per_round = config.get("games_per_round", GAMES_PER_ROUND)
         per_item = config.get("games_per_item", GAMES_PER_ITEM)
         check_step(len(opponents), min(per_round, gate.games), per_item)
-        judge = Judge.of(config, game, gate, per_item, game.description.option(config, "simulations", stage="match"))
-        if judge.program_seats and per_round < gate.games:
+        simulations = game.description.option(config, "simulations", stage="match")
+        judge = Judge.of(game, standing, gate, per_item, simulations, config.get("rating_share", RATING_SHARE))
+        if standing.program_seats and per_round < gate.games:
             per_round = whole_rotations(per_round, game.players)
-        known = {**Standing.of(config).generations, **config.get("opponent_generations", {})}
+        known = {**standing.generations, **config.get("opponent_generations", {})}
         generations = {model: known[model] for model in map(model_name, opponents) if model in known}
         return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"), generations)
 
@@ -171,7 +174,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
     opponents, rest, avoided = more
-    judge = gauntlet.judge.spread(config, rest)
+    judge = gauntlet.judge.spread(rest)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
         if opponent in opponents:
@@ -212,7 +215,7 @@ def _without_games(
     if not is_best_broken(done.values(), gauntlet.candidate):
         return failure
     warning = REPLACED.format(best=best, error=config["first_error"])
-    promotion = Standing.of(config).promotion(model_name(gauntlet.candidate))
+    promotion = gauntlet.judge.standing.promotion(model_name(gauntlet.candidate))
     return Step(report | {"state": "done", "passed": True, "warning": warning} | promotion)
 
 
@@ -236,7 +239,7 @@ def _conclude(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: 
 
     A candidate that has not played the current best model is tested again.
     """
-    standing, candidate, judge = Standing.of(config), model_name(gauntlet.candidate), gauntlet.judge
+    standing, candidate, judge = gauntlet.judge.standing, model_name(gauntlet.candidate), gauntlet.judge
     best, earlier, step = standing.best, standing.earlier, Step(report)
     if judge.gate.is_open and standing.has_newer_best(candidate):
         return Step({**report, "why": "a newer model is already the best"})
@@ -299,9 +302,8 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
     """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
     before, pairs = config.get("tallies") or {}, config.get("repeats") or {}
     tallies = {name: Tally(*before.get(name, (0, 0, 0)), *pairs.get(name, ())) for name in gauntlet.opponents}
-    count = Count(
-        checking.Ledger(gauntlet.judge, config, tallies), {}, config.get("errors") or 0, config.get("first_error")
-    )
+    ledger = checking.Ledger(gauntlet.judge, config.get(checking.FIELD), tallies)
+    count = Count(ledger, {}, config.get("errors") or 0, config.get("first_error"))
     # A first step has waited for no games, and one after a check for games that tell nothing about strength.
     is_after_round = "round" in config and "checked" not in config
     for _, each in sorted(done.items()) if is_after_round else ():

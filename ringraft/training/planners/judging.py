@@ -15,7 +15,6 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
 
-from ringraft.games.arguments import RATING_SHARE
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import CLUSTER_FIELD
@@ -88,9 +87,11 @@ class Gate:
         return cls(None, game.players)
 
     @classmethod
-    def of(cls, config: Mapping[str, Any], game: Game, test: Sprt | MinScore, games: int) -> Gate:
+    def of(cls, game: Game, standing: Standing, test: Sprt | MinScore, games: int, *, is_wanted: bool | None) -> Gate:
         """Return the gate with this test, or the open one if the plan or else its game says ``gate: false``."""
-        return cls(test, games) if config.get("gate", Standing.of(config).has_gate) else cls.open(game)
+        if is_wanted is None:
+            is_wanted = standing.has_gate
+        return cls(test, games) if is_wanted else cls.open(game)
 
     @property
     def is_open(self) -> bool:
@@ -122,22 +123,49 @@ class Standing:
     """The workers whose results do not count, with the time from which."""
     workers: int | None
     """How many workers can play its matches, not counting a slow second one. None while a voter is older than 0.4."""
+    slots: int
+    """The slots of those workers. Only a loop's steps are told them."""
+    has_dataset: bool
+    """Whether the run's trainings can name a window of its games."""
+    is_leader: bool
+    """Whether the leader takes this step, and not a worker."""
+    changes: Mapping[str, Any]
+    """What ``loop set`` has changed since the loop's start."""
+    peer: str | None
+    """With ``games_from``: the best model of the other training. Games against it keep both on one scale."""
+    strongest: str | None
+    distant: Sequence[str]
+    """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
+    program_seats: bool
+    """Whether the user's program assigns the seats, and may do so wrongly."""
+    takes_first_game: bool
+    """Whether that program gets the number of each item's first game."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:
         known = config.get(CLUSTER_FIELD, {})
-        earlier = [(each["number"], each["model"]) for each in known.get("earlier", ())]
+        strength = known.get("strength", {})
+        program = known.get("match_program", {})
         return cls(
-            config.get("promoted"),
-            earlier,
-            known.get("trained", ()),
-            known.get("gate", True),
-            known.get("generation", 0),
-            known.get("newest_generation", 0),
-            known.get("generations", {}),
-            known.get("choices", 0),
-            known.get("set_aside", {}),
-            known.get("workers"),
+            best=config.get("promoted"),
+            earlier=[(each["number"], each["model"]) for each in known.get("earlier", ())],
+            trained=known.get("trained", ()),
+            has_gate=known.get("gate", True),
+            generation=known.get("generation", 0),
+            newest=known.get("newest_generation", 0),
+            generations=known.get("generations", {}),
+            choices=known.get("choices", 0),
+            set_aside=known.get("set_aside", {}),
+            workers=known.get("workers"),
+            slots=known.get("slots", 0),
+            has_dataset=known.get("has_dataset", False),
+            is_leader=known.get("is_leader", False),
+            changes=known.get("changes", {}),
+            peer=known.get("peer"),
+            strongest=strength.get("strongest"),
+            distant=strength.get("distant", ()),
+            program_seats=program.get("program_seats", False),
+            takes_first_game=program.get("takes_first_game", False),
         )
 
     def has_newer_best(self, candidate: str) -> bool:
@@ -153,34 +181,29 @@ class Judge:
     """Creates the matches of one plan."""
 
     game: Game
+    standing: Standing
     gate: Gate
     games_per_item: int
     simulations: int | None
     rating_share: float
-    peer: str | None
-    """With ``games_from``: the best model of the other training. Games against it keep both on one scale."""
-    strongest: str | None = None
-    distant: Sequence[str] = ()
-    """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
-    program_seats: bool = False
-    """Whether the user's program assigns the seats, and may do so wrongly."""
-    takes_first_game: bool = False
-    """Whether that program gets the number of each item's first game."""
 
     @classmethod
     def of(
-        cls, config: Mapping[str, Any], game: Game, gate: Gate, games_per_item: int, simulations: int | None
+        cls,
+        game: Game,
+        standing: Standing,
+        gate: Gate,
+        games_per_item: int,
+        simulations: int | None,
+        rating_share: float,
     ) -> Judge:
-        known = config.get(CLUSTER_FIELD, {})
-        strength, program = known.get("strength", {}), known.get("match_program", {})
-        if program.get("program_seats"):
+        if standing.program_seats:
             games_per_item = whole_rotations(games_per_item, game.players)
-        share = config.get("rating_share", RATING_SHARE)
-        return cls(game, gate, games_per_item, simulations, share, known.get("peer"), **strength, **program)
+        return cls(game, standing, gate, games_per_item, simulations, rating_share)
 
-    def spread(self, config: Mapping[str, Any], games: int) -> Judge:
+    def spread(self, games: int) -> Judge:
         """Return the judge whose items spread these gate games over the cluster's slots."""
-        slots = config.get(CLUSTER_FIELD, {}).get("slots", 0)
+        slots = self.standing.slots
         items = min(GATE_ITEMS_MAX, slots // SLOTS_PER_GATE_ITEM)
         if slots < SPREAD_SLOTS_MIN or items <= math.ceil(games / self.games_per_item):
             return self
@@ -221,11 +244,12 @@ class Judge:
         shares: Counter[str] = Counter()
         # A built-in game's other agents are slow searches that measure nothing new.
         agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
-        opponents = _opponents(best, earlier, agents, count, turn, self.distant)
-        if self.strongest and self.strongest not in (best, *opponents) and (count > 2 or turn % 3 == 0):
-            opponents[min(1, count - 1)] = self.strongest
-        if self.peer and self.peer != best and (count > 2 or turn % 2):
-            opponents[-1] = self.peer
+        strongest, peer = self.standing.strongest, self.standing.peer
+        opponents = _opponents(best, earlier, agents, count, turn, self.standing.distant)
+        if strongest and strongest not in (best, *opponents) and (count > 2 or turn % 3 == 0):
+            opponents[min(1, count - 1)] = strongest
+        if peer and peer != best and (count > 2 or turn % 2):
+            opponents[-1] = peer
         for place, opponent in enumerate(opponents):
             shares[opponent] += seats * len(range(place, rounds, count))
         items = []
@@ -233,7 +257,7 @@ class Judge:
             part = f"{prefix}{RATING_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
             items += self.match(name, part, (best, opponent), range(games), own_seed)
-        if self.takes_first_game:
+        if self.standing.takes_first_game:
             # The same two agents meet again and again, and must not play the same lines of a book each time.
             for item in items:
                 item["config"]["first_game"] += earlier_rounds * seats
@@ -247,7 +271,7 @@ class Judge:
         ``other_games`` were played for this generation, and keep the match small in a small loop.
         """
         is_due = generation.bit_count() == 1 or generation % CONTROL_EVERY == 0
-        if not (self.program_seats and self.rating_share and generation and is_due):
+        if not (self.standing.program_seats and self.rating_share and generation and is_due):
             return []
         games = whole_rotations(min(CONTROL_GAMES, other_games + self.gate.games), self.game.players)
         part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"

@@ -1,4 +1,4 @@
-"""The settings of a training loop. ``rounds`` makes items from them, and ``endless`` the pattern of items."""
+"""A training loop's settings, resolved for its game. ``rounds`` makes items from it, and ``endless`` their pattern."""
 
 from __future__ import annotations
 
@@ -6,30 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.base.schema import ID, INTEGER_MAX, Anything, Field, Integer, Map, Nullable, Object
-from ringraft.games.arguments import (
-    CONTENT,
-    GAMES_MAX,
-    GAMES_PER_ITEM,
-    GENERATION,
-    NAMED_MODEL,
-    PARAMS,
-    PLAYERS,
-    TRAINING,
-)
-from ringraft.games.loop_fields import (
-    FINAL_GAMES,
-    GATE_GAMES,
-    GENERATION_GAMES,
-    GENERATIONS,
-    LOOP_FIELDS,
-    THRESHOLD,
-    WINDOW,
-)
+from ringraft.base.schema import Object
+from ringraft.games.arguments import GAMES_MAX, GAMES_PER_ITEM, JUDGING_FIELDS
+from ringraft.games.loop_settings import SETTINGS, WINDOW, LoopSettings
 from ringraft.state.legacy import file_lists
 from ringraft.training.catalog import BOARD
-from ringraft.training.planners.game import Game
-from ringraft.training.planners.judging import Gate, Judge, MinScore
+from ringraft.training.planners.game import GAME_KEYS, Game
+from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
@@ -39,99 +22,86 @@ PLAY_ITEMS: Final = STEPS_MAX // 2
 WINDOW_MAX: Final = file_lists.FILES_MAX
 """The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 
-BODY: Final = Object(
-    {
-        "board_type": BOARD,
-        "num_players": PLAYERS,
-        "params": replace(PARAMS, always_valid=Map(Anything(), 0)),
-        "name": Field(
-            ID, "The name of the run, which has its own games, state and models. Starting it again continues it."
-        ),
-        "from": Field(GENERATION, "Fork: start a new run with the model, state and games of this generation."),
-        "games_from": Field(
-            Nullable(TRAINING),
-            "Play no games, and train on those of this run; `-` is the run without a name. "
-            "Without it, a run that did so takes over: it keeps those games, and plays the next ones.",
-        ),
-        "model": Field(
-            Nullable(NAMED_MODEL),
-            "The model to start from, or null for none. "
-            "Default: the best model, but a built-in game's loop with an end and no name starts without one.",
-            refers=True,
-            always_valid=Nullable(CONTENT),
-        ),
-        **LOOP_FIELDS,
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games. Default: derived from the loop's id."),
-    }
-)
+BODY: Final = Object({name: setting.field for name, setting in SETTINGS.items()} | {"board_type": BOARD})
 """The body of ``/loop/start``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Loop:
-    """A loop's parameters, with defaults filled in."""
+    """A loop's settings, and what follows from them together with its game."""
 
+    settings: LoopSettings
+    """Its ``simulations``, ``first_simulations`` and ``epochs`` are those of the game's items."""
     game: Game
-    generations: int
-    games: int
-    games_per_item: int
-    simulations: int | None
-    first_simulations: int | None
-    epochs: int | None
-    window: Mapping[str, int]
-    """The window's size, as in an item's ``game_dataset``."""
-    judge_games: int
-    final_games: int
+    game_fields: Mapping[str, Any]
+    """The fields that name the game in the config of a gauntlet."""
     judge: Judge
+    games_per_item: int
     seed: int
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
-        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
-        game, judge_games = Game.of(config), config.get("judge_games", GATE_GAMES)
-        games = config.get("num_games", GENERATION_GAMES)
-        least = 0 if config.get("endless") else -(-games // PLAY_ITEMS)
-        games_per_item = config.get("games_per_item", max(GAMES_PER_ITEM, least))
-        simulations = game.description.option(config, "simulations", stage="selfplay")
-        gate = Gate.of(config, game, MinScore(config.get("threshold", THRESHOLD), game.players), judge_games)
-        loop = cls(
-            game,
-            config.get("generations", GENERATIONS),
-            games,
-            games_per_item,
-            simulations,
-            game.description.option(config, "first_simulations", stage="selfplay"),
-            game.description.option(config, "epochs", stage="train"),
-            _window_of(config),
-            judge_games,
-            config.get("final_games", FINAL_GAMES),
-            Judge.of(config, game, gate, games_per_item, simulations),
-            config.get("seed", derived_seed(name, "loop")),
+        """Parse a validated request or a step's config. The default seed is from ``name``. Raises ArgumentError."""
+        game = Game.of(config)
+        standing = Standing.of(config)
+        settings = replace(
+            LoopSettings.of(config),
+            simulations=game.description.option(config, "simulations", stage="selfplay"),
+            first_simulations=game.description.option(config, "first_simulations", stage="selfplay"),
+            epochs=game.description.option(config, "epochs", stage="train"),
         )
-        if 0 < config.get("lead_games", 0) < games:
-            raise ArgumentError(
-                f"/lead_games: is {config['lead_games']}, but a training waits for {games} new games (num_games); "
-                f"give at least {games}, or 0 for no limit"
-            )
-        # A training is added in the same step as a generation's games.
-        most = 0 if config.get("endless") else max(loop.games + loop.games_per_item, loop.final_games)
-        check_step(1, max(most, loop.judge_games), loop.games_per_item)
-        return loop
+        games_per_item = _games_per_item(settings)
+        _check(settings, games_per_item)
+        test = MinScore(settings.threshold, game.players)
+        gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
+        return cls(
+            settings=settings,
+            game=game,
+            game_fields={key: config[key] for key in GAME_KEYS if key in config},
+            judge=Judge.of(game, standing, gate, games_per_item, settings.simulations, settings.rating_share),
+            games_per_item=games_per_item,
+            seed=derived_seed(name, "loop") if settings.seed is None else settings.seed,
+        )
+
+    @property
+    def window(self) -> dict[str, int]:
+        """The window's size, as in an item's ``game_dataset``."""
+        if self.settings.window_games is not None:
+            return {"window_games": self.settings.window_games}
+        if self.settings.window is not None:
+            return {"window": self.settings.window}
+        return {"window": WINDOW, "window_games": self.settings.num_games}
+
+    @property
+    def gauntlet_fields(self) -> dict[str, Any]:
+        """The config of a gauntlet that may promote one of the loop's models, without its candidate."""
+        given = self.settings.given
+        judging = {name: given[name] for name in JUDGING_FIELDS if name in given}
+        return {**self.game_fields, **judging, "planner": "gauntlet", "opponents": [], "promote": True}
 
 
-def _window_of(config: Mapping[str, Any]) -> dict[str, int]:
-    for name in ("window_games", "window"):
-        if name in config:
-            return {name: config[name]}
-    return {"window": WINDOW, "window_games": config.get("num_games", GENERATION_GAMES)}
+def _games_per_item(settings: LoopSettings) -> int:
+    if settings.games_per_item is not None:
+        return settings.games_per_item
+    if settings.endless:
+        return GAMES_PER_ITEM
+    return max(GAMES_PER_ITEM, -(-settings.num_games // PLAY_ITEMS))
 
 
-def changed(config: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Apply the changes of ``loop set`` to a loop's config. None removes a field."""
-    return {name: value for name, value in {**config, **changes}.items() if value is not None or name not in changes}
+def _check(settings: LoopSettings, games_per_item: int) -> None:
+    """Raise ArgumentError if settings contradict each other."""
+    games = settings.num_games
+    if 0 < settings.lead_games < games:
+        raise ArgumentError(
+            f"/lead_games: is {settings.lead_games}, but a training waits for {games} new games (num_games); "
+            f"give at least {games}, or 0 for no limit"
+        )
+    # A training is added in the same step as a generation's games.
+    most = 0 if settings.endless else max(games + games_per_item, settings.final_games)
+    check_step(1, max(most, settings.judge_games), games_per_item)
 
 
-def needs_dataset(config: Mapping[str, Any]) -> bool:
+def needs_dataset(settings: LoopSettings) -> bool:
     """Whether a loop has a name, or asks for a window that it could not list itself."""
-    is_large = config.get("window", 0) > WINDOW_MAX or config.get("num_games", 0) > GAMES_MAX
-    return is_large or any(name in config for name in ("name", "window_games", "from", "games_from"))
+    is_large = (settings.window or 0) > WINDOW_MAX or settings.num_games > GAMES_MAX
+    return is_large or any(name in settings.given for name in ("name", "window_games", "from", "games_from"))

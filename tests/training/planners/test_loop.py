@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import Checker
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.state.legacy.ids import is_gate
 from ringraft.training.builtin.arguments import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.training.plan_item import plan_item
@@ -127,7 +128,7 @@ def test_a_large_generation_gets_larger_items(games: int, per_item: int) -> None
     sizes = [item["config"]["num_games"] for item in plan("loop-1", body, {}).spawn]
     assert (sum(sizes), set(sizes)) == (games, {per_item})
     assert loop.Loop.of(body | {"endless": True}).games_per_item == 20
-    assert loop.needs_dataset(body) == (games > 5000), "release 0.2 refuses more"
+    assert loop.needs_dataset(LoopSettings.of(body)) == (games > 5000), "release 0.2 refuses more"
 
 
 def test_selfplay_runs_in_parallel_with_training() -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from ringraft.api.games import game_catalog
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
+from ringraft.games.loop_settings import LoopSettings, fields_where
 from ringraft.state.model import RUN_TYPE, NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.tables import Tables
@@ -24,7 +25,9 @@ MEASURING_PLANNERS: Final = ("cmaes", "gauntlet", "tournament")
 """These promote nothing, unless a gauntlet has ``promote``. Any other planner may."""
 NOT_MODELS: Final = ("files", "params", "requirements", "stage_requirements")
 """The fields of a config in which ringraft takes no SHA-256 for a model."""
-SHOWN_SETTINGS: Final = ("planner", "candidate", "model", "promote", "gate", "judge", "on_collapse", "budget")
+SHOWN_FIELDS: Final = ("planner", "candidate", "model", "promote", "gate", "judge")
+"""The fields of a training or a gauntlet that the audit log shows."""
+SHOWN_SETTINGS: Final = (*SHOWN_FIELDS, *fields_where(lambda setting: setting.traits.is_audited))
 _SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
@@ -51,15 +54,16 @@ def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> 
         if new.class_key:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
     if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
-        yield from acts_of_safeguards(tables, config)
+        yield from acts_of_safeguards(tables, LoopSettings.of_unchecked(config))
     yield from acts_of_models(tables, config, trained)
 
 
-def acts_of_safeguards(tables: Tables, settings: Mapping[str, Any]) -> Iterator[Act]:
+def acts_of_safeguards(tables: Tables, settings: LoopSettings) -> Iterator[Act]:
     """Yield the effect of a loop's ``on_collapse``. A developer has chosen the game's default."""
-    if settings.get("on_collapse") != "rollback":
+    if settings.on_collapse != "rollback":
         return
-    if game_catalog.of_config(tables, settings).loop_defaults.get("on_collapse") != "rollback":
+    of_game = LoopSettings.of(game_catalog.of_config(tables, settings.given).loop_defaults)
+    if of_game.on_collapse != "rollback":
         yield Act(effects.ARM_ROLLBACK)
 
 

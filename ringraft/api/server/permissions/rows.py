@@ -16,6 +16,7 @@ from ringraft.api.server.permissions.items import (
 )
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked, unpacked_map
@@ -89,7 +90,7 @@ def _create_campaign(tables: Tables, op: ops.CreateCampaign) -> Iterator[Act]:
 def _start_loop(tables: Tables, op: ops.StartLoop) -> Iterator[Act]:
     settings = unpacked_map(op.settings)
     yield Act(effects.TRAIN, f"endless loop of {key_of(op.order.play)} {shown_settings(settings)}")
-    yield from acts_of_safeguards(tables, settings)
+    yield from acts_of_safeguards(tables, LoopSettings.of_unchecked(settings))
     yield from acts_of_models(tables, settings)
 
 
@@ -100,7 +101,7 @@ def _change_loop(tables: Tables, op: ops.ChangeLoop) -> Iterator[Act]:
         return
     changed = replace(loop, changes=op.changes)
     yield Act(effects.STEER, changes.text_of(differences(tables, loop, changes.given_settings(changed))))
-    if settings_of(loop).get("on_collapse") != "rollback":
+    if settings_of(loop).on_collapse != "rollback":
         yield from acts_of_safeguards(tables, settings_of(changed))
 
 

@@ -27,6 +27,7 @@ from ringraft.state.training.campaigns import fails_alone
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
+from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
 from ringraft.state.training.pages import Totals
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
@@ -177,15 +178,8 @@ class LoopFollower(LoopChanges):
         if model is not None and end.then == loops.gate_id(record, number):
             losses = [_number(result, "policy_loss"), _number(result, "value_loss")]
             seen = max(record.trained_games, self._usage.games - self._games_after_window(item))
-            entry = {
-                "generation": number - 1,
-                "number": number,
-                "model": model.hex(),
-                "games": seen - record.trained_games,
-                "positions": _number(result, "positions"),
-                "losses": None if losses == [None, None] else losses,
-                **dict.fromkeys(("against", "score", "elo", "errors", "promoted")),
-            }
+            games, positions = seen - record.trained_games, _number(result, "positions")
+            entry = new_entry(number - 1, number, model.hex(), games=games, positions=positions, losses=losses)
             self._report(history=[*self._history(), entry][-HISTORY_MAX:])
             self.record = replace(self.record, trained=number, trained_games=seen, gates=record.gates + 1)
         elif not wants_more_games(result):
@@ -206,17 +200,14 @@ class LoopFollower(LoopChanges):
             return
         matches = result.get("opponents")
         match = matches[0] if isinstance(matches, list) and matches and isinstance(matches[0], dict) else {}
-        entry |= {"promoted": "promote" in result, "errors": _number(result, "errors")}
-        if _text(match, "opponent") not in ("", entry["model"]) and _number(match, "games"):
-            elo = {name: round(_number(match.get("elo"), name) or 0, 1) for name in ("value", "low", "high")}
-            entry |= {"against": _text(match, "opponent"), "score": _number(match.get("score"), "value"), "elo": elo}
-            if self._tables.version >= MATCH_DETAILS_SINCE and not entry["promoted"]:
-                entry["record"] = [int(max(0, _number(match, name) or 0)) for name in COUNTS]
-                if match.get("decision") == "undecided":
-                    entry["is_undecided"] = True
+        is_promoted = "promote" in result
         best = self._tables.configs.get(self.record.key)
-        if not entry["promoted"] and not entry["against"] and best is not None and best.model.hex() == entry["model"]:
-            entry["against"] = entry["model"]
+        against, played = None, None
+        if _text(match, "opponent") not in ("", entry["model"]) and _number(match, "games"):
+            against, played = _text(match, "opponent"), self._read_match(match)
+        elif not is_promoted and best is not None and best.model.hex() == entry["model"]:
+            against = entry["model"]
+        entry |= gate_fields(against, played, errors=_number(result, "errors"), is_promoted=is_promoted)
         self._report(history=history, warning=_text(result, "warning") or None)
         self.record = replace(self.record, gates=max(0, self.record.gates - 1))
         self.emit("LOOP_GENERATION", generation=number, model=entry["model"], promoted=entry["promoted"])
@@ -224,6 +215,20 @@ class LoopFollower(LoopChanges):
             self.record = replace(self.record, failures=0, failed_tries=None, has_opening=False, avoided="")
         elif item.state is not WorkState.CANCELLED:
             self._count_try(Purpose.GATE, item, _text(result, "why") or item.error or "", _text(result, "failed_item"))
+
+    def _read_match(self, match: dict[str, Any]) -> GateMatch:
+        """``match`` is from a gauntlet's result, which a worker may have written."""
+        record = None
+        if self._tables.version >= MATCH_DETAILS_SINCE:
+            record = [int(max(0, _number(match, name) or 0)) for name in COUNTS]
+        return GateMatch(
+            score=_number(match.get("score"), "value"),
+            elo=_number(match.get("elo"), "value") or 0,
+            elo_low=_number(match.get("elo"), "low") or 0,
+            elo_high=_number(match.get("elo"), "high") or 0,
+            record=record,
+            is_undecided=match.get("decision") == "undecided",
+        )
 
     def _history(self) -> list[dict[str, Any]]:
         return list(unpacked_map(self.record.report).get("history", ()))

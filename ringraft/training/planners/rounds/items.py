@@ -28,11 +28,12 @@ class Items:
         loop = self.loop
         part = self._repeated(f"g{self._number + later}.play")
         seed = derived_seed(loop.seed, part) if self.progress.repeats else loop.seed
+        simulations = loop.settings.simulations if self.progress.best else loop.settings.first_simulations
         items = []
         for first in range(0, games, loop.games_per_item):
             fields = {
                 "num_games": min(loop.games_per_item, games - first),
-                "simulations": loop.simulations if self.progress.best else loop.first_simulations,
+                "simulations": simulations,
                 "seed": derived_seed(seed, self.progress.generation + later, first, bits=53),
             }
             items.append(self._with_best(f"{self.name}.{part}.{first}", "selfplay", fields))
@@ -46,7 +47,7 @@ class Items:
         progress = self.progress
         fields = {
             "files": progress.files,
-            "epochs": self.loop.epochs,
+            "epochs": self.loop.settings.epochs,
             "seed": derived_seed(self.loop.seed, "train", progress.generation, *progress.retrained, bits=53),
         }
         item = self._with_best(self.training_id, "training", fields)
@@ -82,10 +83,10 @@ class Items:
     def make_anchor_match(self, model: str) -> list[Item]:
         """The first model plays the agent with the fixed rating. Later models are rated through the first."""
         part = self._repeated("rate") if self.progress.choices else "rate"
-        return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.judge_games)
+        return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
 
     def make_final_match(self, best: str, first: str) -> list[Item]:
-        return self._make_match(self._repeated("final"), (best, first), self.loop.final_games)
+        return self._make_match(self._repeated("final"), (best, first), self.loop.settings.final_games)
 
     def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
         items = self.loop.judge.match(self.name, part, players, range(games), self._seed(part))

@@ -14,17 +14,16 @@ from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.games import repeats
-from ringraft.games.arguments import JUDGING_FIELDS
+from ringraft.games.loop_settings import LoopSettings, changed
 from ringraft.state.legacy import file_lists, ids
 from ringraft.state.model import Purpose
 from ringraft.state.times import rfc3339
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.results import game_files, games_played, trained_model, wants_more_games, with_replaced
-from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking, gate
-from ringraft.training.planners.game import GAME_KEYS
 from ringraft.training.planners.judging import Gate, Item, Judge, Standing
-from ringraft.training.planners.loop import Loop, changed, needs_dataset
+from ringraft.training.planners.loop import Loop, needs_dataset
 from ringraft.training.planners.rounds.items import Items
 from ringraft.training.planners.rounds.progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING, END, START, Progress
 from ringraft.training.planners.rounds.reports import report_final, report_generation, report_progress
@@ -50,34 +49,38 @@ Finished = Mapping[str, FinishedItem]
 
 def plan(work_id: str, config: Mapping[str, Any], done: Finished) -> Step:
     """The planner of a loop with an end."""
-    config = changed(config, config.get(CLUSTER_FIELD, {}).get("changes", {}))
-    if config.get("endless"):
+    config = changed(config, Standing.of(config).changes)
+    if LoopSettings.of(config).endless:
         raise ArgumentError("/config/endless: an endless loop has no steps; start it with 'ringraft loop start'")
     is_resumed = config.pop("resumed", False)
-    turn = Turn(str(config.get("loop", work_id)), config, done)
+    name = str(config.get("loop", work_id))
+    loop = Loop.of(config, name)
+    carried = {**config, "loop": name, "gate": not loop.judge.gate.is_open}
+    turn = Turn(name, loop, Progress.of(config), done, carried)
     return turn.record_round(is_resumed=is_resumed) or turn.add_due_work()
 
 
 class Turn:
     """The computation of one step. Where a method may return a ``Step``, None means that the cycle goes on."""
 
-    def __init__(self, name: str, config: Mapping[str, Any], done: Finished) -> None:
+    def __init__(self, name: str, loop: Loop, progress: Progress, done: Finished, carried: Mapping[str, Any]) -> None:
+        """``carried`` is never read. The next step gets it as its config, with the new progress in it."""
         self._name = name
         self._done = done
-        self._loop = Loop.of(config, name)
-        self._config = {**config, "loop": name, "gate": not self._loop.judge.gate.is_open}
-        self._cluster = config.get(CLUSTER_FIELD, {})
-        self._standing = Standing.of(config)
-        self._progress = progress = Progress.of(config)
-        self._items = Items(name, self._loop, progress)
-        self._plays = not config.get("games_from")
+        self._loop = loop
+        self._settings = loop.settings
+        self._standing = loop.judge.standing
+        self._progress = progress
+        self._carried = carried
+        self._items = Items(name, loop, progress)
+        self._plays = not loop.settings.games_from
         self._has_games = progress.step in (AFTER_TRAINING, AFTER_GATE)
         """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
         self._has_begun = progress.step != END
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
         self._rating_games: list[Item] = []
         self._promotion: dict[str, Any] = {}
-        if progress.files is not None and needs_dataset(config):
+        if progress.files is not None and needs_dataset(loop.settings):
             progress.window_files = len(progress.files)
             progress.files = None
         if not self._plays:
@@ -100,8 +103,8 @@ class Turn:
 
     def _cycle(self) -> Cycle:
         """The loop is one that plays a generation ahead, and stops."""
-        games = self._loop.games
-        generations_left = self._loop.generations - self._progress.generation
+        games = self._settings.num_games
+        generations_left = self._settings.generations - self._progress.generation
         return Cycle(
             games_per_training=games,
             new_games=games if self._has_games or not self._plays else 0,
@@ -113,7 +116,7 @@ class Turn:
         progress = self._progress
         progress.step = next_step
         progress.plan += 1
-        then = plan_item(f"{self._name}.{progress.plan}", self._name, progress.stored_in(self._config))
+        then = plan_item(f"{self._name}.{progress.plan}", self._name, progress.stored_in(self._carried))
         return Step(self._report("running", next=then["work_id"]), (*items, *self._rating_games)[:STEPS_MAX], then)
 
     def _report(self, state: str, **more: Any) -> dict[str, Any]:
@@ -155,7 +158,9 @@ class Turn:
         game = self._loop.game
         standing = self._standing
         takes_best = game.description.loops_take_best or game.experiment
-        model = self._config.get("model", standing.best if takes_best else None)
+        model = self._settings.model
+        if takes_best and "model" not in self._settings.given:
+            model = standing.best
         if model is not None:
             self._progress.best = self._progress.first = model
             self._progress.earlier = list(standing.earlier) if model == standing.best else []
@@ -235,10 +240,10 @@ class Turn:
         progress = self._progress
         if progress.window_files is not None:
             return games
-        if progress.files is None and (self._cluster.get("has_dataset") or needs_dataset(self._config)):
+        if progress.files is None and (self._standing.has_dataset or needs_dataset(self._settings)):
             progress.window_files = len(files)
         else:
-            progress.files = file_lists.extend(progress.files or (), files, self._config.get("window"))
+            progress.files = file_lists.extend(progress.files or (), files, self._settings.window)
             progress.files_left_out += len(set(files).difference(progress.files))
         return games
 
@@ -277,7 +282,7 @@ class Turn:
         if games != games_before:
             idle_waits = 0
         if idle_waits >= IDLE_WAITS_MAX:
-            source = self._config["games_from"]
+            source = self._settings.games_from
             why = f"{work_id} had too little new data, and {source} plays no more: resume when it does"
             return Step(self._report("failed", why=why, failed_item=work_id))
         self._progress.repeats += 1
@@ -308,7 +313,7 @@ class Turn:
 
     def _ledger(self, judge: Judge, opponent: str, matches: Finished) -> checking.Ledger:
         progress = self._progress
-        ledger = checking.Ledger(judge, progress.stored_in(self._config), {opponent: Tally(*progress.judged)})
+        ledger = checking.Ledger(judge, progress.by_worker, {opponent: Tally(*progress.judged)})
         for match in matches.values():
             ledger.add(opponent, match)
         return ledger
@@ -317,7 +322,9 @@ class Turn:
         """Add the candidate's next games, or decide."""
         progress = self._progress
         judge = replace(self._loop.judge, gate=self._gate())
-        candidate = progress.candidate or self._config["candidate"]
+        candidate = progress.candidate
+        if candidate is None:
+            raise ArgumentError("/config/candidate: is missing, but the step waits for a gate; start another loop")
         opponent = progress.best if progress.best and not judge.gate.is_open else candidate
         played = self._finished(Purpose.GATE)
         ledger = self._ledger(judge, opponent, played)
@@ -331,7 +338,7 @@ class Turn:
             progress.judged = checking.stored_counts(total) if played else ()
             progress.by_worker = ledger.stored().get(checking.FIELD)
             games = range(asked, asked + more.games)
-            judge = judge.spread(self._config, more.games)
+            judge = judge.spread(more.games)
             items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
             return self._wait_for(items, AFTER_GATE)
         self._end_generation(
@@ -347,7 +354,7 @@ class Turn:
         progress = self._progress
         work_id, error = progress.checked or _first_fault(played, TALLY)
         # A worker of an earlier release would take the checks for games of the gate.
-        if not progress.checked and opponent != candidate and self._cluster.get("is_leader"):
+        if not progress.checked and opponent != candidate and self._standing.is_leader:
             progress.checked = [work_id, error]
             return self._wait_for(self._items.make_checks(candidate, opponent), AFTER_GATE)
         if not progress.checked or not gate.is_best_broken(played.values(), candidate):
@@ -366,7 +373,7 @@ class Turn:
         progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
         progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
         progress.first = progress.first or candidate
-        games = tally.games + (progress.played if self._plays else self._loop.games)
+        games = tally.games + (progress.played if self._plays else self._settings.num_games)
         if progress.best is None:
             self._rating_games = self._items.make_anchor_match(candidate)
         else:
@@ -409,7 +416,7 @@ class Turn:
         match = ledger.checked()[""]
         warning = agreement.warning([match]) or repeats.warning(match.tally.games, match.tally.distinct)
         progress.warning = warning or progress.warning
-        return self._finish(report_final(self._loop, progress, match.tally, self._loop.final_games - games))
+        return self._finish(report_final(self._loop, progress, match.tally, self._settings.final_games - games))
 
     def _finish(self, final: Mapping[str, Any] | None) -> Step:
         best = self._progress.best
@@ -418,8 +425,7 @@ class Turn:
             return Step(report)
         if self._standing.best is None:
             return Step(report | self._standing.promotion(best))
-        shared = {key: self._config[key] for key in (*GAME_KEYS, *JUDGING_FIELDS) if key in self._config}
-        fields = shared | {"planner": "gauntlet", "candidate": best, "opponents": [], "promote": True}
+        fields = self._loop.gauntlet_fields | {"gate": not self._loop.judge.gate.is_open, "candidate": best}
         challenge = plan_item(f"{self._name}.promote", self._name, fields)
         return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import FinishedItem
@@ -26,7 +27,7 @@ def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any
         "board_type": loop.game.board_type,
         "num_players": loop.game.players,
         "generation": progress.generation,
-        "generations": loop.generations,
+        "generations": loop.settings.generations,
         "first_generation": progress.number - progress.generation,
         "step": progress.step,
         "best": progress.best,
@@ -39,25 +40,27 @@ def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any
 
 def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
     """Return the candidate's entry in the history. ``tally`` has its games against the best model."""
-    players = loop.game.players
-    entry: dict[str, Any] = {
-        "generation": progress.generation,
-        "number": progress.number,
-        "model": progress.candidate,
-        "against": progress.best,
-        "score": round(tally.score_among(players), 4) if tally.games else None,
-        "elo": _rounded(elo(tally, players), 1) if tally.games else None,
-        "errors": errors,
-        "promoted": passed,
-        "games": progress.played,
-        "positions": progress.positions,
-        "losses": progress.losses,
-    }
-    if tally.games and not passed:
-        entry["record"] = [tally.wins, tally.draws, tally.losses]
-        if loop.judge.gate.decide(tally) is Decision.UNDECIDED:
-            entry["is_undecided"] = True
-    return entry
+    assert progress.candidate is not None
+    entry = new_entry(
+        progress.generation,
+        progress.number,
+        progress.candidate,
+        games=progress.played,
+        positions=progress.positions,
+        losses=progress.losses,
+    )
+    match = None
+    if tally.games:
+        lead = elo(tally, loop.game.players)
+        match = GateMatch(
+            score=round(tally.score_among(loop.game.players), 4),
+            elo=lead.value,
+            elo_low=lead.low,
+            elo_high=lead.high,
+            record=(tally.wins, tally.draws, tally.losses),
+            is_undecided=loop.judge.gate.decide(tally) is Decision.UNDECIDED,
+        )
+    return entry | gate_fields(progress.best, match, errors=errors, is_promoted=passed)
 
 
 def report_final(loop: Loop, progress: Progress, tally: Tally, errors: int) -> dict[str, Any]:
