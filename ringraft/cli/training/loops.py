@@ -34,6 +34,8 @@ from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 from ringraft.client.plans import ENDED, Loops
 from ringraft.client.ratings import Ratings
+from ringraft.games.loop_settings import SETTINGS
+from ringraft.games.loop_traits import as_typed
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -309,6 +311,23 @@ def _check_run(_context: click.Context, _argument: click.Parameter, text: str) -
     return text
 
 
+def _main_settings() -> str:
+    """Those with a fixed default come first."""
+    lines = []
+    for setting in sorted(SETTINGS.values(), key=lambda setting: setting.default is None):
+        if setting.summary is not None:
+            assignment = f"{setting.name}={setting.summary.value or as_typed(setting.default)}"
+            lines.append(f"  {assignment:<17} {setting.summary.text}")
+    return "\n".join(lines)
+
+
+def _fixed_settings() -> str:
+    """The command's argument stands for the game and the name."""
+    names = [name for name, setting in SETTINGS.items() if not setting.traits.can_change]
+    *others, last = (name for name in names if name not in ("board_type", "name"))
+    return f"{', '.join(others)} and {last}"
+
+
 ID_ARGUMENT = click.argument("plan_id", metavar=RUN_FORM, callback=_check_run, shell_complete=completion.configs)
 ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
 
@@ -318,27 +337,17 @@ A loop advances a run. The commands act on the run's unfinished loop, or else on
 
 If a loop fails, "loop status" says why: fix the cause, send changed code with "game add", and use "loop resume". If its
 models got worse, use "loop recover"."""
-SETTINGS = """Each generation plays games and trains a model on them. Its gate, a match against the best model so far,
-decides whether that model becomes the best. GAME:NAME is a run with its own games and models, and a second start
+ABOUT_START = f"""Each generation plays games and trains a model on them. Its gate, a match against the best model so
+far, decides whether that model becomes the best. GAME:NAME is a run with its own games and models, and a second start
 continues it.
 
 \b
 The main settings, with their defaults unless game.yaml has others:
-  generations=3     how many generations to train
-  endless=false     true keeps every slot busy until you cancel the loop
-  num_games=200     games of self-play in each generation
-  judge_games=40    games of each gate
-  final_games=200   games of the best model against the starting model
-  gate=true         false promotes every model that can play
-  on_collapse=warn  or pause, or rollback, when a model gets far worse
-  budget=DOLLARS    pause when the loop has cost this much
-  params=JSON       values for the game's parameters
-  from=RUN@N        fork this new run from that generation
-  games_from=RUN    play no games, and train on those of that run
+{_main_settings()}
 
 docs/reference/generated/fields.md lists all settings."""
 KIND = plans.Kind(
-    Loops, "training loop", ABOUT, SETTINGS, "hex5 generations=4 --wait",
+    Loops, "training loop", ABOUT, ABOUT_START, "hex5 generations=4 --wait",
     _advance,
     {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     _history_table,
@@ -360,8 +369,8 @@ commands.write("resume", Loops.resume, "Continue a paused or failed loop, with i
 @loop.command(
     "set",
     help=with_examples(
-        "Change the settings of a loop.\n\nThey are those of start, except num_players, endless, "
-        "from, model and seed. games_from=null lets the loop play its own games. New params are merged into the "
+        f"Change the settings of a loop.\n\nThey are those of start, except {_fixed_settings()}. "
+        "games_from=null lets the loop play its own games. New params are merged into the "
         "loop's. Items that exist keep their settings.",
         f"loop set {EXAMPLE_RUN} window_games=1000000 'params={{\"visits\": 600}}'",
     ),
