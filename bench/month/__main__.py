@@ -1,6 +1,6 @@
 """Plays whole months of the examples' loops on virtual time, and plants faults into copies of them.
 
-    python -m bench.month                                       a few minutes
+    python -m bench.month                                       about five minutes
     python -m bench.month --kinds quick --generations 300 --months 100
     python -m bench.month --check                               the short run of CI, which fails on a broken promise
 
@@ -29,9 +29,11 @@ from bench.month.truth import DAYS
 from ringraft.state.records import ACTIVE
 
 KINDS: Final[Mapping[str, type[Month]]] = {"quick": QuickMonth, "full": FullMonth}
-MONTHS: Final = {("quick", 300): 20, ("quick", 3000): 2, ("full", 300): 1, ("full", 3000): 0}
+MONTHS: Final = {("quick", 300): 20, ("quick", 3000): 4, ("full", 300): 1, ("full", 3000): 0}
 """By kind and generations: how many months each example plays. A full one of 3,000 takes minutes."""
 MESSAGES_MAX: Final = 2
+FALLS_SHARE_MIN: Final = 0.75
+"""Scatter hides about one fall in twenty, and the short run plants eight."""
 LONGER_TRAINING_DAY, LONGER_PLAY_DAY = 11, 21
 LAST_DAY: Final = 2 * DAYS
 """A loop that has not reached the curve's end by then is stuck."""
@@ -81,10 +83,12 @@ def summary(months: Sequence[Played]) -> dict[str, Any]:
 
 
 def keeps_promises(found: Mapping[str, Any]) -> bool:
-    """Whether a few months show no false alarm, and catch each kind of fault. Scatter may hide a single fall."""
-    counts = (count for name, count in found["faults"].items() if name not in faults.EARLY_FINDS)
-    is_quiet = found["left_alone"] == found["months"] and found["most_messages"] <= MESSAGES_MAX
-    return is_quiet and all(2 * count["caught"] > count["planted"] for count in counts)
+    """Whether a few months show no false alarm and miss no fault."""
+    for name, count in found["faults"].items():
+        share = FALLS_SHARE_MIN if name == faults.FOUND_BY.format(faults.AT_LAST) else 1
+        if name not in faults.EARLY_FINDS and count["caught"] < share * count["planted"]:
+            return False
+    return bool(found["left_alone"] == found["months"] and found["most_messages"] <= MESSAGES_MAX)
 
 
 def text_of(found: Mapping[str, Any]) -> str:
@@ -112,15 +116,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.check:
         options.generations, options.months = [300], 1
-    has_failed = False
+    all_played: list[Played] = []
     for kind, generations, example in product(options.kinds, options.generations, options.examples):
         seeds = range(options.first_seed, options.first_seed + (options.months or MONTHS[kind, generations]))
         months = (KINDS[kind](example, generations, seed, reads_always=options.read_always) for seed in seeds)
         if played := [play(month, {} if options.healthy else PLANTED[kind]) for month in months]:
             found = {"example": example, "kind": kind, "generations": generations, **summary(played)}
             print(json.dumps(found) if options.json else text_of(found), flush=True)
-            has_failed |= options.check and not keeps_promises(found)
-    return int(has_failed)
+            all_played += played
+    return int(options.check and not keeps_promises(summary(all_played)))
 
 
 if __name__ == "__main__":
