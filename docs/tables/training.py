@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from docs.tables.render import fields, limits, size
 from ringraft.api.training import experiments, file_names, loops, plans
@@ -11,6 +12,7 @@ from ringraft.base import bundle
 from ringraft.base.schema import Field, Object
 from ringraft.duties.notify import delivery
 from ringraft.games import document, manifest, viewer
+from ringraft.games.loop_settings import SETTINGS
 from ringraft.state.cluster.decide import distrust
 from ringraft.state.notices import decide as notices
 from ringraft.state.training import datasets, play_stats, volumes
@@ -43,12 +45,28 @@ def _without(body: Object, names: Collection[str]) -> dict[str, Field]:
     return {name: field for name, field in body.fields.items() if name not in names}
 
 
+def _with_traits(name: str, field: Field) -> Field:
+    """Add to the meaning of a loop's setting where it does not apply."""
+    setting = SETTINGS.get(name)
+    if setting is None:
+        return field
+    sentences = [field.doc]
+    if setting.unused_in:
+        sentences.append(f"It has no effect {' or '.join(setting.unused_in)}.")
+    if not setting.traits.can_change:
+        sentences.append("It is fixed at the start.")
+    elif not setting.traits.is_restored:
+        sentences.append("A recovery keeps it.")
+    return replace(field, doc=" ".join(sentences))
+
+
+LOOP = {name: _with_traits(name, field) for name, field in _without(loops.KIND.body, OF_THE_RUN).items()}
 FIELDS = [
     fields("game.yaml", _without(manifest.GAME, manifest.PLACEHOLDERS)),
     fields(
         "A stage", manifest.STAGE_FIELDS | {stage: Field(Object(own)) for stage, own in manifest.OWN_FIELDS.items()}
     ),
-    fields("A loop", _without(loops.KIND.body, OF_THE_RUN)),
+    fields("A loop", LOOP),
     fields("A gauntlet", _without(plans.GAUNTLET.body, (*OF_THE_RUN, "candidate"))),
 ]
 

@@ -1,7 +1,10 @@
 """The record of a run's changes of settings and code."""
 
+from dataclasses import replace
+
 import pytest
 
+from ringraft.games.loop_settings import SETTINGS
 from ringraft.state.cluster.decide import audit
 from ringraft.state.training.decide import change
 from ringraft.training.history.changes import changes_view, settings_at
@@ -38,6 +41,14 @@ async def test_other_code_and_the_next_loop_of_a_run_are_changes(run, add):
     await run.post("/loop/start", **TOY, **SIZES | {"num_games": 4})
     texts = ["the code from version 1 to 2", "the code from version 2 to 1", "num_games from 2 to 4"]
     assert [one["text"] for one in changes_view(run.tables, KEY)] == texts
+
+
+async def test_a_setting_is_refused_while_a_voter_would_ignore_it(run, monkeypatch):
+    loop = (await run.start("endless"))["id"]
+    monkeypatch.setitem(SETTINGS, "on_plateau", replace(SETTINGS["on_plateau"], since=run.tables.version + 1))
+    for path, body in (("/loop/set", {"id": loop}), ("/loop/start", TOY | {"name": "other"})):
+        _, problem, *_ = await run.api.post(path, body | {"on_plateau": "pause"}, headers=SUBMITTER)
+        assert (problem["code"], problem["detail"]) == ("upgrading", Naming("on_plateau", "upgrade"))
 
 
 async def test_many_changes_are_bounded_and_leave_the_audit_trail_to_administrators(run, monkeypatch):
