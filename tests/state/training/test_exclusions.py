@@ -127,7 +127,7 @@ def test_a_window_is_the_fewest_newest_items_that_no_rule_covers(seed, monkeypat
                 held, window = held.plus(one), [position, *window]
                 if held.games >= size[0] and held.items >= size[1] and held.files >= size[2]:
                     break
-            found = datasets.window_of(tables, dataset, size, end[:])
+            found = datasets.window_of(tables, dataset, size, end)
             assert found.totals == held
             assert [position for position, _ in datasets.kept(tables, dataset, found.span[1][0], end.items)] == window
 
