@@ -170,7 +170,7 @@ def _look(training: Training) -> str:
 def _ends_soon(loop: LoopRecord) -> bool:
     """Such a loop may have ended before its owner reads the advice to pause it."""
     report = unpacked_map(loop.report)
-    return loop.order is None and (report.get("generations") or 0) - report.get("generation", 0) < RECENT_MIN
+    return not loop.is_endless and (report.get("generations") or 0) - report.get("generation", 0) < RECENT_MIN
 
 
 def _way_out(training: Training) -> str:

@@ -13,7 +13,7 @@ from ringraft.responses.scheduling import (
 )
 from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.campaigns import idle_because
+from ringraft.state.training.campaigns import cycle_of, idle_because
 from ringraft.state.training.datasets import key_of, size_of, source_of, window_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
@@ -70,13 +70,13 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
 def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignTraining | None:
     if not order.is_training:
         return None
-    assert order.games is not None
+    cycle = cycle_of(tables, order, tally)
     dataset = tables.datasets.get(source_of(tables, key_of(order)))
     rule: CampaignTraining = {
-        "min_games": order.games,
+        "min_games": cycle.games_per_training,
         "cooldown_s": seconds(order.cooldown_ms),
         "window": order.window,
-        "new_games": tally.fresh - (tally.taken if tally.open else 0),
+        "new_games": cycle.new_games,
         "files": window_of(tables, dataset, size_of(order)).totals.files if dataset else len(tally.files),
     }
     if order.window_games:

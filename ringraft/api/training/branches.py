@@ -17,7 +17,7 @@ from ringraft.state.commands import Fork, SetGamesFrom
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_name
-from ringraft.state.training.datasets import SEPARATOR, games_of, unlisted
+from ringraft.state.training.datasets import SEPARATOR, games_of, span_of, unlisted
 from ringraft.state.training.generations import ancestry_of
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
@@ -31,7 +31,7 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     source = model_names.key_of(tables, name, key.partition(SEPARATOR)[0])
     if source is None:
         raise Problem("not_found", f"/games_from {shown(name)} names no run; `ringraft dataset list` shows them")
-    if not settings.endless and not games_of(tables, source).totals[0]:
+    if not settings.endless and not games_of(tables, source).totals.items:
         raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
     return source
 
@@ -59,8 +59,12 @@ async def commit_fork(call: Call, op: Fork) -> None:
     tables = call.node.replica.machine.tables
     found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
     copies_games = not op.games_from and _variant(op.key) == _variant(op.parent)
-    if found is not None and copies_games and (found.span is None or found.span[0] == source.born):
-        await open_volumes(call, source, found.span[1][0] if found.span else found.position - 1, found.position)
+    if found is not None and copies_games:
+        span = span_of(found)
+        if span is None:
+            await open_volumes(call, source, found.position - 1, found.position)
+        elif span.born == source.born:
+            await open_volumes(call, source, span.start.items, found.position)
     await commit(call, Command(op))
 
 
@@ -76,7 +80,7 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     """What a fork does not get from its parent, or that a start is a takeover. ``config`` is the request."""
     forked_from, own = ancestry_of(tables, key).forked_from, tables.datasets.get(key)
     if "from" not in config or forked_from is None:
-        has_taken_over = "board_type" in config and own is not None and 0 < own.inherited == own.totals[0]
+        has_taken_over = "board_type" in config and own is not None and 0 < own.inherited == own.totals.items
         return [f"{key} had games_from before; it keeps those games, and now plays its own"] if has_taken_over else []
     parent, found = newest_loop(tables, forked_from[0]), []
     if parent is not None and not config.get("keep_settings"):
@@ -91,7 +95,7 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
                 "as the trainer's state expects"
             )
         return found
-    if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals[0]:
+    if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals.items:
         found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
     return found
 

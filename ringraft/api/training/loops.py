@@ -205,7 +205,7 @@ class Loops(plans.Plans):
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
         config = changed(unpacked_map(record.settings), changes)
         _check_version(tables, call.body)
-        order = None if record.order is None else order_of(tables, name, config)
+        order = order_of(tables, name, config) if record.is_endless else None
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
         budget = LoopSettings.of_unchecked(config).budget
         lifts_budget = "budget" in call.body and why_over_budget(tables, record, budget) is None

@@ -17,16 +17,17 @@ from collections.abc import Iterator
 from ringraft.state.queue.records import ACTIVE, Item, ShapeKey
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
+    able_workers,
     eligible_workers,
     has_room,
     leases_left,
     offered_classes,
     worker_refused_because,
 )
+from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.training import loops
 from ringraft.state.training.campaigns import (
     cycle_of,
-    fails_alone,
     is_blocked,
     is_held_back,
     productive_campaigns,
@@ -121,6 +122,15 @@ def _pauses_for_worker(tables: TrainingTables, campaign: CampaignRecord, node_id
     failing_ms = faults.last_log_ms - faults.first_log_ms
     pause_ms = min(max(failing_ms, FAILING_PAUSE_MS_MIN), FAILING_PAUSE_MS_MAX)
     return tables.log_ms < faults.last_log_ms + pause_ms and fails_alone(tables, campaign, node_id)
+
+
+def fails_alone(tables: TrainingTables, campaign: CampaignRecord, node_id: str) -> bool:
+    """Return whether the campaign's items keep failing on this worker (lower-case id), but not on some other one."""
+    work_type = campaign.order.work_type
+    if not keeps_failing(tables, node_id, work_type, campaign.name):
+        return False
+    workers = able_workers(tables, shape_of(tables, campaign.order))
+    return any(not keeps_failing(tables, other_id, work_type, campaign.name) for other_id in workers)
 
 
 # -- urgent work -------------------------------------------------------------------------------------------------

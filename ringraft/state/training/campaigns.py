@@ -19,8 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from ringraft.state.queue.records import ACTIVE, ClassKey, ShapeKey, with_code, with_state
-from ringraft.state.queue.scheduling.policy import able_workers, is_quarantined, unsatisfiable_because
-from ringraft.state.queue.scheduling.suspension import keeps_failing
+from ringraft.state.queue.scheduling.policy import is_quarantined, unsatisfiable_because
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import loops
 from ringraft.state.training.cycle import Cycle
@@ -183,15 +182,6 @@ def unmet_campaigns(tables: TrainingTables) -> list[CampaignRecord]:
         for campaign in productive_campaigns(tables)
         if unsatisfiable_because(tables, shape_of(tables, campaign.order)) is not None
     ]
-
-
-def fails_alone(tables: TrainingTables, campaign: CampaignRecord, node_id: str) -> bool:
-    """Return whether the campaign's items keep failing on this worker (lower-case id), but not on some other one."""
-    work_type = campaign.order.work_type
-    if not keeps_failing(tables, node_id, work_type, campaign.name):
-        return False
-    workers = able_workers(tables, shape_of(tables, campaign.order))
-    return any(not keeps_failing(tables, other_id, work_type, campaign.name) for other_id in workers)
 
 
 # -- explanations ------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ import msgpack
 import msgspec
 
 from ringraft.state.training.records import GamesPageRecord
-from ringraft.state.training.totals import Totals as Totals
+from ringraft.state.training.totals import Totals
 
 T = TypeVar("T")
 

@@ -114,7 +114,7 @@ def _change(tables: Tables, loop: LoopRecord, settings: Mapping[str, Any], by: s
     fields = _changes_for(loop, settings)
     config = changed(unpacked_map(loop.settings), fields)
     Loop.of(config)
-    order = None if loop.order is None else order_of(tables, loop.loop_id, config)
+    order = order_of(tables, loop.loop_id, config) if loop.is_endless else None
     return ChangeLoop(loop.loop_id, msgpack.packb(fields), loop.changes, order, by)
 
 

@@ -50,7 +50,7 @@ def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
 
 
 def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
-    return cost_of_loop(tables, loop)[0] / BILLION
+    return cost_of_loop(tables, loop).billionths / BILLION
 
 
 def why_over_budget(tables: Tables, loop: LoopRecord, budget: float | None) -> str | None:

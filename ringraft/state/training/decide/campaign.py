@@ -22,7 +22,8 @@ from ringraft.state.queue.decide.item import cancelled
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, SEQS_PER_ENTRY, ClassKey, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.campaigns import class_of, fails_alone
+from ringraft.state.training.campaign_workers import fails_alone
+from ringraft.state.training.campaigns import class_of
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE

@@ -23,13 +23,12 @@ from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item
 from ringraft.state.training import generations, loops
-from ringraft.state.training.campaigns import fails_alone
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of
+from ringraft.state.training.campaign_workers import fails_alone
+from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
-from ringraft.state.training.pages import Totals
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
 from ringraft.state.training.results import games_played, trained_model, wants_more_games
 
@@ -93,7 +92,7 @@ class LoopFollower(LoopChanges):
 
     def began(self, item: Item) -> None:
         """Follow a new step. A user may also retry the step that ended the loop."""
-        if self.record.order is None and loops.is_step(self._tables, item):
+        if not self.record.is_endless and loops.is_step(self._tables, item):
             self.record = replace(self.record, step=item.spec.id)
             if self.record.has_ended:
                 self._revive()
@@ -121,9 +120,9 @@ class LoopFollower(LoopChanges):
         assert item.end is not None
         purpose = loops.purpose_of(item)
         if purpose is Purpose.STEP:
-            if self.record.order is None and loops.is_step(self._tables, item):
+            if not self.record.is_endless and loops.is_step(self._tables, item):
                 self._step_ended(item, result)
-            elif self.record.order is not None and item.end.then is None:
+            elif self.record.is_endless and item.end.then is None:
                 self._gate_ended(item, result)
         elif purpose is None or item.state is WorkState.CANCELLED:
             return
@@ -157,14 +156,15 @@ class LoopFollower(LoopChanges):
 
     def _played(self, item: Item) -> None:
         """Count the failures of a campaign's self-play, except those of a machine that fails alone."""
-        if item.spec.minted is None:
+        campaign = item.spec.campaign
+        if campaign is None:
             return
         if item.state is COMPLETED:
             if self.record.failed_plays is not None:
                 self.record = replace(self.record, failed_plays=None)
             return
         nodes = {node_id for node_id, _, _ in item.spec.retries.failures} if item.spec.retries else set()
-        if len(nodes) != 1 or not fails_alone(self._tables, self._tables.campaigns[item.spec.minted[0]], min(nodes)):
+        if len(nodes) != 1 or not fails_alone(self._tables, self._tables.campaigns[campaign.name], min(nodes)):
             failed_plays = self._one_more(self.record.failed_plays, Purpose.PLAY, item, item.error or "")
             self.record = replace(self.record, failed_plays=failed_plays)
 
@@ -172,7 +172,7 @@ class LoopFollower(LoopChanges):
         record, end = self.record, item.end
         assert end is not None
         model = trained_model(result, unpacked(end.artifacts))
-        if model is not None and record.order is None:
+        if model is not None and not record.is_endless:
             return  # The next step enters it in the history.
         number = max(record.trained + 1, generations.newest(self._tables, record.key))
         if model is not None and end.then == loops.gate_id(record, number):
@@ -188,10 +188,10 @@ class LoopFollower(LoopChanges):
 
     def _games_after_window(self, training: Item) -> int:
         """The games that arrived too late for this training. They count for the next generation."""
-        span, dataset = training.spec.new.span, games_of(self._tables, self.record.key)
-        if self._tables.version < generations.GENERATIONS_SINCE or span is None or span[0] != dataset.born:
+        span, dataset = span_of(training.spec.new), games_of(self._tables, self.record.key)
+        if self._tables.version < generations.GENERATIONS_SINCE or span is None or span.born != dataset.born:
             return 0
-        return Totals(*dataset.totals).games - Totals(*span[2]).games
+        return dataset.totals.games - span.end.games
 
     def _gate_ended(self, item: Item, result: dict[str, Any]) -> None:
         number, history = loops.generation_of(self._tables, item), self._history()
