@@ -330,6 +330,7 @@ def test_a_worker_is_not_blamed_for_failing_at_other_work_than_succeeds_elsewher
     for op in before:
         queue.done(op)
     for item in queue.claim("a", 3):
+        queue.done(ops.Start(item["work_id"], item["lease"]["token"]))  # Failures of one setup would count as one.
         fail(queue, item)
     restored(queue)
     for op in after:
