@@ -140,6 +140,12 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         "artifacts": None if end is None else unpacked(end.artifacts),
         "history": [_attempt(entry) for entry in one.history] if one.history else [],
     }
+    _add_optional_fields(shown, one)
+    return shown
+
+
+def _add_optional_fields(shown: WorkItem, one: Item) -> None:
+    spec, new = one.spec, one.spec.new
     if (origin := new.origin) is not None:
         shown["origin"] = _origin(origin)
     if spec.submitter or spec.author:
@@ -166,7 +172,6 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         shown["campaign"] = CampaignRef(*spec.minted).name
     if spec.trace:
         shown["traceparent"] = f"00-{spec.trace}"
-    return shown
 
 
 def _origin(origin: Origin) -> ItemOrigin:

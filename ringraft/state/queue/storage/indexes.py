@@ -107,16 +107,7 @@ class Indexes:
         self.classes: dict[ClassKey, ClassIndex] = {}
         self.changed_classes: dict[ClassKey, None] = {}
         """The classes that may have to be created or removed after the current decision."""
-        self.log_timers = LazyHeap()
-        """(log_ms, seq, id): lease expiries, timeouts, backoffs and retirements."""
-        self.wall_timers = LazyHeap()
-        """(wall_ms, seq, id): items held by ``not_before``."""
-        self.key_timers = LazyHeap()
-        """(log_ms, key id)."""
-        self.lock_timers = LazyHeap()
-        """(log_ms, name): lock expiries."""
-        self.node_timers = LazyHeap()
-        """(log_ms, lower-case id) of nodes that are down."""
+        self._create_timers()
         self.pending: dict[str, OrderedIndex[str]] = {}
         """work_type -> ids of its PENDING items by ``seq``."""
         self.unique: dict[str, str] = {}
@@ -171,6 +162,18 @@ class Indexes:
         """role -> the numbers of its audit entries, in rising order."""
         self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
+
+    def _create_timers(self) -> None:
+        self.log_timers = LazyHeap()
+        """(log_ms, seq, id): lease expiries, timeouts, backoffs and retirements."""
+        self.wall_timers = LazyHeap()
+        """(wall_ms, seq, id): items held by ``not_before``."""
+        self.key_timers = LazyHeap()
+        """(log_ms, key id)."""
+        self.lock_timers = LazyHeap()
+        """(log_ms, name): lock expiries."""
+        self.node_timers = LazyHeap()
+        """(log_ms, lower-case id) of nodes that are down."""
 
     def containers(self) -> Iterator[dict[Any, Any] | list[Any]]:
         """Every container that grows with the number of items or keys, so that ``Tables.dismantle`` can free it."""
