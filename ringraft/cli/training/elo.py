@@ -159,9 +159,9 @@ def _print_workers(answer: Answer) -> None:
 commands.read(
     "workers",
     Ratings.workers,
-    "List the workers whose match results do not count, and those with void games.\n\n"
-    "The former are banned, or out of service for matches because their results differ from the other workers'. "
-    "'ringraft node unban' brings them back.",
+    "List the workers with ignored results or void games.\n\n"
+    "Results are ignored if their worker is banned, or out of service because they differ from the other workers'. "
+    "'ringraft node unban' brings it back.",
     _print_workers,
     example="elo workers",
 )
