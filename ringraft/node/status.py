@@ -168,7 +168,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["data_selfplay_paused"] = float(GAMES in work["paused_because"])
     gauges["local_adds"] = float(len(node.voter.local_adds))
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
-    problems = Counter((one.kind, one.severity.value) for one in node.problems.current())
+    problems = Counter((one.kind.value, one.severity.value) for one in node.problems.current())
     return Snapshot(
         status, work, members, workers, replica.failures, _gpus(known), waiting, wanted, synced, gauges, problems
     )
