@@ -39,11 +39,7 @@ CONDITIONS: Final = ("item", "agent", "node", "since", "until")
 BODY: Final = Object(
     {
         "config": Field(CONFIG.type, "A game or a variant. Its runs share one list of results.", required=True),
-        "item": Field(
-            String(NAME_CHARS_MAX, 1),
-            "The `work_id` of a result, or the id of its plan, campaign or loop.",
-            refers=True,
-        ),
+        "item": Field(String(NAME_CHARS_MAX, 1), "The `work_id` of a result, or the id of its plan, campaign or loop."),
         "agent": Field(
             NAMED_AGENT, "An agent that played. A model stands for itself at any search depth.", refers=True
         ),
@@ -159,7 +155,7 @@ async def list_exclusions(call: Call) -> Items[shown.ResultExclusion]:
 
 def routes() -> list[Route]:
     def one(name: str, summary: str, doc: str) -> Route:
-        example: dict[str, Any] = {"config": "hex8", "since": "2026-01-31T12:00:00Z", "until": "2026-01-31T14:00:00Z"}
+        example: dict[str, Any] = {"config": "hex8", "item": "gauntlet-8f3659e69372"}
         return Route("POST", f"/elo/{name}", change, (Role.DEVELOPER,), summary, "training",
                      answers=[Answer(200, "`changed` counts the results that went or came.", shown.ResultsChanged)],
                      problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "rate_limited",
