@@ -89,11 +89,11 @@ def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally:
 
 def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -> Cycle:
     """Return where a training campaign stands: its new games, its unfinished training, and its loop's gates."""
-    is_training = bool(tally.open)
+    has_open_training = bool(tally.open)
     new_games = tally.fresh
-    if is_training:
+    if has_open_training:
         new_games -= tally.taken  # The tally loses a training's games only when the training completes.
-    cycle = Cycle(games_per_training=train.games or 0, new_games=new_games, is_training=is_training)
+    cycle = Cycle(games_per_training=train.games or 0, new_games=new_games, is_training=has_open_training)
     loop = tables.loops.get(train.loop)
     if loop is None or loop.order is None:
         return cycle

@@ -50,6 +50,7 @@ class Completion:
         self.then = self._gate_step()
         """The item to add in place of the worker's own follow-up, ``op.then``. None leaves that as it is."""
         self.is_planned = is_voters_step(item.spec.new)
+        """Whether the follow-ups are the next step of a plan that the voters compute, and not the worker's choice."""
 
     def _gate_step(self) -> NewItem | None:
         """Return the first step of the new model's gate, unless the trainer has sent a follow-up that stays."""
