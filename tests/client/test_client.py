@@ -81,9 +81,10 @@ async def test_a_write_without_key_and_with_unknown_outcome_is_not_retried() -> 
 
     async def handler(request: web.Request) -> web.StreamResponse:
         nonlocal calls
-        calls += 1
-        assert request.transport is not None
-        request.transport.close()
+        if request.method == "POST":
+            calls += 1
+            assert request.transport is not None
+            request.transport.close()
         return web.Response()
 
     async with serving(handler) as a, serving(handler) as b, Client([a, b]) as client:

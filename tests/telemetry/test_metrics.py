@@ -1,6 +1,6 @@
 """The Prometheus metrics."""
 
-from ringraft.consensus.base import Role, Status
+from ringraft.consensus.base import Role, Status, Timeouts
 from ringraft.state.model import Done, Epoch, Rejected
 from ringraft.telemetry.metrics import Metrics, Snapshot
 from tests.telemetry.entries import applied
@@ -8,7 +8,9 @@ from tests.telemetry.entries import applied
 
 class Source:
     def metrics_snapshot(self):
-        status = Status("n1", Role.LEADER, "n1", Epoch(0, 7), 40, 38, 41, 10, 4096, True, 0.0, ())
+        status = Status(
+            "n1", Role.LEADER, "n1", Epoch(0, 7), 40, 38, 41, 10, 4096, True, 0.0, (), Timeouts(300, 500, 4000)
+        )
         work = {"by_status": {"PENDING": 3}, "by_type": {"selfplay": 3}, "oldest_pending_age_s": 1.5}
         return Snapshot(
             status,

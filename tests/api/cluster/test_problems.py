@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from ringraft.api.cluster import problems as route
+from ringraft.base.problem_kinds import Kind
 from ringraft.cli.cluster.problems import problems_of
 from ringraft.client import ApiError, Client
 from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
@@ -31,7 +32,7 @@ async def listed(client, *fields, subject=None):
 
 
 def problem(kind, subject="", severity=WARNING):
-    return Problem(kind, subject, severity, "why", "mend it", "")
+    return Problem(Kind(kind), subject, severity, "why", "mend it", "")
 
 
 async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, client, monkeypatch):
@@ -100,15 +101,15 @@ async def test_since_is_the_states_time_or_else_when_this_leader_first_saw_it(cl
 
 
 async def test_a_long_list_is_cut_and_keeps_every_kind(cluster, client):
-    many = [*(problem("many", str(number), ERROR) for number in range(1000)), problem("rare")]
+    many = [*(problem("no_worker", str(number), ERROR) for number in range(1000)), problem("quarantine")]
     cluster.nodes["n1"].service.problems.include(test=lambda _: many)
     found = await client.problems()
-    assert (len(found["items"]), found["total"], found["items"][-1]["kind"]) == (route.LISTED_MAX, 1001, "rare")
+    assert (len(found["items"]), found["total"], found["items"][-1]["kind"]) == (route.LISTED_MAX, 1001, "quarantine")
 
 
 async def test_a_source_that_raises_is_listed_and_hides_no_other(cluster, client):
-    cluster.nodes["n1"].service.problems.include(broken=lambda _: 1 / 0, test=lambda _: [problem("other")])
-    assert await listed(client, "kind", "subject") == [("check_failed", "broken"), ("other", "")]
+    cluster.nodes["n1"].service.problems.include(broken=lambda _: 1 / 0, test=lambda _: [problem("quarantine")])
+    assert await listed(client, "kind", "subject") == [("check_failed", "broken"), ("quarantine", "")]
 
 
 async def test_a_list_that_was_slow_to_collect_is_reused(cluster):

@@ -7,6 +7,7 @@ import sqlite3
 import pytest
 
 from ringraft.state.training.match_counts import count_places
+from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
 from ringraft.training.ratings.fit import rate, rate_pool
 from ringraft.training.ratings.pool import Pool
@@ -47,7 +48,7 @@ def test_the_archive_and_other_voters_get_the_shares_and_the_void_games():
     connection = table_of(results)
     assert [result_table.find(connection, result.key) for result in results] == results
     stored = Pool()
-    stored.add_sums(result_table.summed(connection, "toy_4p", range(1, 6), {}))
+    stored.add_sums(result_table.summed(connection, "toy_4p", range(1, 6), {}, ResultFilter(())))
     assert list(stored.contests()) == list(Pool(results).contests())
     assert stored.against_itself == Tally(1, 1, 1, shared=(1,), void=1)
     assert [row.model for row in rate_pool(stored).rows] == ["a", "random"]
