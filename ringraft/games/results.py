@@ -163,10 +163,14 @@ class Run:
                 f"reported {reported}, which is {games + void} games",
                 f'them to add up to {wanted}; count games without a result as "void"',
             )
-        distinct = repeats.distinct_of(result, games)
-        warning = repeats.warning(games, distinct)
-        if distinct is None and result.get("distinct") is not None:
-            warning = f"distinct = {shown(result['distinct'])} is ignored; report a whole number from 1 to {games}"
+        warning = None
+        if (distinct := repeats.distinct_of(result, games + void)) is not None:
+            # A program may count its void games too.
+            result = result | {"distinct": min(distinct, games)}
+            warning = repeats.warning(games, distinct)
+        elif games and result.get("distinct") is not None:
+            wanted = f"a whole number from 1 to {games + void}"
+            warning = f"distinct = {shown(result['distinct'])} is ignored; report {wanted}"
         if read_shared(result.get("shared"), counts["draws"], players) is None:
             warning = (
                 f"shared = {shown(result['shared'])} is ignored; report how many of the draws were shared by "

@@ -32,6 +32,12 @@ def test_void_games_fill_up_the_counts_and_shares_are_kept(task):
     assert "which is 3 games" in reported(task, {"wins": 1, "draws": 0, "losses": 1, "void": 1}).error
 
 
+@pytest.mark.parametrize(("void", "distinct", "kept"), [(1, 4, 3), (1, 3, 3), (4, 4, 0), (4, 0, 0)])
+def test_the_distinct_games_may_include_void_ones(task, void, distinct, kept):
+    result = reported(task, {"wins": 0, "draws": 0, "losses": 4 - void, "void": void, "distinct": distinct}).result
+    assert result["distinct"] == kept and "warning" not in result
+
+
 @pytest.mark.parametrize("own", [{"void": 2}, {"void": "x"}, *({"shared": one} for one in (1, {"2": 3}, {"5": 1}))])
 def test_a_program_that_means_something_else_by_these_keys_still_completes(task, own):
     result = reported(task, {"wins": 1, "draws": 2, "losses": 1} | own).result
