@@ -18,15 +18,31 @@ def cost_text(cost: Mapping[str, Any]) -> str:
     return format_dollars(cost["dollars"]) + (without if unpriced else "")
 
 
-def verdict_text(verdict: Mapping[str, Any]) -> str:
-    """The answer to whether the models are getting stronger."""
+def answer_text(verdict: Mapping[str, Any]) -> str:
+    """The answer to whether the models are getting stronger, with their gain."""
     gain = None if verdict.get("fall") else verdict["gain"]
     elo = gain and ", {:+d} Elo ({:+d} to {:+d})".format(*(round(gain[at]) for at in ("value", "low", "high")))
-    return f"{verdict['answer']}{elo or ''}. {verdict['detail']}"
+    return f"{verdict['answer']}{elo or ''}"
+
+
+def verdict_text(verdict: Mapping[str, Any]) -> str:
+    """That answer, and its reason."""
+    return f"{answer_text(verdict)}. {verdict['detail']}"
 
 
 def record_text(counts: Mapping[str, Any]) -> str:
     return f"won {counts['wins']}, drew {counts['draws']} and lost {counts['losses']}"
+
+
+def even_text(players: int | None, outcome: str = "winning") -> str:
+    """What the counts of one seat against all others mean. Empty for two players, where that goes without saying."""
+    return f"among {players} players, {outcome} 1 game in {players} is even" if players and players > 2 else ""
+
+
+def even_note(players: int | None, outcome: str = "winning") -> str:
+    """``even_text``, to follow a sentence."""
+    text = even_text(players, outcome)
+    return text and f" ({text})"
 
 
 def match_lines(match: Mapping[str, Any]) -> list[str]:
@@ -37,17 +53,21 @@ def match_lines(match: Mapping[str, Any]) -> list[str]:
     if (verdict := match["verdict"]) is None:
         lines = [f"Match of {sides}: {match['state']}, {match['games']} of {match['num_games']} games."]
     else:
-        lines = [f"Match of {sides}: {record_text(match)}.", f"{verdict['answer']}. {verdict['detail']}"]
+        record = record_text(match) + even_note(match.get("num_players"))
+        lines = [f"Match of {sides}: {record}.", f"{verdict['answer']}. {verdict['detail']}"]
     return [*lines, str(match["why"])] if match["why"] else lines
 
 
 def use_text(use: Mapping[str, Any]) -> str:
-    """What trainings did with a dataset's games. The newest trainings are named apart if they differ."""
+    """What trainings did with a dataset's games. The newest trainings are named apart if they differ.
+
+    The games that still wait for their first training are in no figure.
+    """
 
     def ratios(of: Mapping[str, Any]) -> str:
         times = of["times_trained"]
-        others = "" if times is None else f", the others {times:,.1f} times each"
-        return f"{of['unused_share']:.0%} never trained on{others}"
+        others = "" if times is None else f", and trained games were used {times:,.1f} times each"
+        return f"{of['unused_share']:.0%} left the window untrained{others}"
 
     parts = [ratios(use)] if use["used_games"] or use["unused_games"] else []
     if parts and ratios(recent := use["recent"]) != parts[0]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Any, Final
 
+from ringraft.base.outcomes import even_note
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.games.description import players_of
@@ -16,6 +17,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.outliers import set_aside
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import settings_of
@@ -81,7 +83,7 @@ def _draws(training: Training, loop: LoopRecord) -> Problem | None:
     drawn_share = total.draws / total.games
     cause = (
         f"the last {len(records)} models won {total.wins:,}, drew {total.draws:,} and lost {total.losses:,} "
-        f"in their gates, and the threshold is {test.score:g}"
+        f"in their gates{even_note(test.players)}, and the threshold is {test.score:g}"
     )
     # This asks as much of the decisive games as the threshold asked of all games.
     threshold = 0.5 + math.ceil(round((test.score - 0.5) * (1 - drawn_share) * THRESHOLD_STEPS, 6)) / THRESHOLD_STEPS
@@ -118,8 +120,8 @@ async def of_results(tables: Tables, verdicts: Verdicts, results: Results) -> li
 def _uneven(training: Training, score: float) -> Problem:
     cause = f"its models score {score:.2f} against themselves, where 0.5 is even, so its gates and ratings are wrong"
     fix = (
-        "give the candidate one seat in turn and the opponent all others, add the game again, and exclude the "
-        f"results so far; to see them, run ringraft elo history {training.key}"
+        "give the candidate one seat in turn and the opponent all others, and add the game again; then, to exclude "
+        f"the results so far, run ringraft elo exclude {training.key.partition(SEPARATOR)[0]} --until 0s"
     )
     return training.problem(Kind.MATCH_UNEVEN, ERROR, "has uneven matches", cause, fix)
 

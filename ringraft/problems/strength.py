@@ -8,6 +8,7 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
 
+from ringraft.base.outcomes import even_note
 from ringraft.base.problem_kinds import Kind
 from ringraft.games.description import players_of
 from ringraft.problems.matches import gate_problem, last_rejected
@@ -59,7 +60,8 @@ def _is_being_handled(training: Training) -> bool:
 def _decline(training: Training, loop: LoopRecord) -> Problem | None:
     tables, key = training.tables, training.key
     if (fall := protection.fall_of(tables, key)) is not None:
-        return None if _is_being_handled(training) else _collapse(training, loop, _fall_text(fall), fall.strongest)
+        cause = _fall_text(loop, fall)
+        return None if _is_being_handled(training) else _collapse(training, loop, cause, fall.strongest)
     if protection.stop_cause(loop) is StopCause.PLATEAU:
         cause = "its loop has paused itself, as on_plateau says"
         more = recent_generations(protection.stopped_at(loop, StopCause.PLATEAU))
@@ -119,10 +121,12 @@ def _far_weaker(loop: LoopRecord, rejected: Sequence[dict[str, Any]]) -> list[di
     return list(takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored))
 
 
-def _fall_text(fall: Check) -> str:
+def _fall_text(loop: LoopRecord, fall: Check) -> str:
+    """In a check, the earlier generation has one seat, and the fallen one all others."""
     wins, draws, losses = fall.record
     score = f"won {wins}, drew {draws} and lost {losses}"
-    return f"generation {fall.generation} {score} against generation {fall.opponent}"
+    even = even_note(players_of(loop.class_key), "losing")
+    return f"generation {fall.generation} {score} against generation {fall.opponent}{even}"
 
 
 def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) -> Problem:
@@ -183,7 +187,7 @@ def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
     done = loop.recovery
     if done is None or training.tables.wall_ms - done.wall_ms >= ENDED_SHOWN_MS:
         return None
-    cause = _fall_text(done.fall)
+    cause = _fall_text(loop, done.fall)
     if done.restored:
         cause += f", so its loop also changed {done.restored}"
     title, told = f"went back to generation {done.fall.strongest}", str(done.fall.generation)

@@ -31,6 +31,8 @@ class Leaderboard(TypedDict):
     items: list[Rating]
     next_cursor: str | None
     digest: str
+    warnings: NotRequired[list[str]]
+    """Names the variants whose ratings do not hold."""
 
 
 class RatedResult(TypedDict):
@@ -276,6 +278,7 @@ class Match(TypedDict):
     created_at: Time
     names: list[str]
     generations: list[int | None]
+    num_players: int
     num_games: int
     games: int
     wins: int

@@ -4,7 +4,7 @@ import { roleButton, toast, write } from "./actions.js";
 import { href, hrefWith } from "./address.js";
 import { chart, curveLook, overlay, swatch } from "./chart.js";
 import { h } from "./dom.js";
-import { compact, cost, count, duration, NONE, number, percent, record, signed } from "./format.js";
+import { compact, cost, count, duration, evenWins, NONE, number, percent, record, signed } from "./format.js";
 import { isRunning, planBadge } from "./plans.js";
 import { session } from "./session.js";
 import { badge, card, choices, command, empty, muted, table, timeAgo } from "./widgets.js";
@@ -204,6 +204,7 @@ function matchRow(match) {
     h(
       "small",
       games > 0 && `Wins / draws / losses: ${record(match)} · `,
+      games > 0 && evenWins(match) && `${evenWins(match)} · `,
       h("a", { href: href(["plan", "gauntlet", id]) }, id),
       " · ",
       timeAgo(match.created_at),

@@ -39,6 +39,9 @@ export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
 /** "NOT_BETTER" becomes "Not better". */
 export const words = (name) => capitalize(String(name).toLowerCase().replaceAll("_", " "));
 export const record = ({ wins, draws, losses }) => `${count(wins)} / ${count(draws)} / ${count(losses)}`;
+
+/** What the record of one seat against all others means. False for two players. */
+export const evenWins = ({ num_players: players }) => players > 2 && `winning 1 game in ${players} is even`;
 /** Shortens each SHA-256 to its first digits. */
 export const shortHash = (text) => String(text ?? NONE).replace(/\b([0-9a-f]{8})[0-9a-f]{56}\b/g, "$1");
 /** Strips the "exit code N: " prefix from an error, so that a narrow column shows the cause. */

@@ -9,6 +9,7 @@ import { badge, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
 const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
+const UNEVEN = "Uneven matches";
 const AGE_NOTICED_S = 120;
 
 const isRated = (model) => model.elo !== null;
@@ -33,6 +34,7 @@ export function strengthVerdict(progress) {
   const { state, answer, detail, gain, fall } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
   const shown = { color: VERDICT_COLORS[state] ?? "gray", answer, detail };
   const best = bestModel(progress);
+  if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
   if (gain) return { ...shown, headline: `${signed(gain.value)} Elo`, margin: gain.high - gain.value };
   if (models.length === 0) {
@@ -42,8 +44,9 @@ export function strengthVerdict(progress) {
   return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
 }
 
-/** The server's verdict in a few words. A fall goes before the gain. */
-export function verdictBadge({ state, answer, detail, fall = null }) {
+/** The server's verdict in a few words. Uneven matches and a fall go before the gain. */
+export function verdictBadge({ state, answer, detail, fall = null, uneven_score: unevenScore = null }) {
+  if (unevenScore !== null) return h("span", { title: detail }, badge(UNEVEN, "red"));
   const shown = fall ? badge(...FALLS[fall]) : badge(answer, VERDICT_COLORS[state]);
   return h("span", { title: detail }, shown);
 }
@@ -118,7 +121,7 @@ export function useFigures(use) {
   const lately = (text) => `${text} in the last ${plural(recent.trainings, "training")}`;
   return [
     recent.trainings > 0 && [
-      "Never trained on",
+      "Left the window untrained",
       percent(100 * use.unused_share),
       lately(percent(100 * recent.unused_share)),
     ],

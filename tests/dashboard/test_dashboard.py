@@ -548,6 +548,9 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")
+    progress["verdict"]["uneven_score"] = 0.75
+    shown = await page.evaluate(script.format(json.dumps(progress)))
+    assert (shown["color"], shown["headline"]) == ("red", "Uneven matches")
 
 
 async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, cluster):

@@ -3,6 +3,7 @@
 import pytest
 
 from ringraft.problems.matches import is_held_back_by_draws, of_gates, of_results
+from ringraft.state.view import rfc3339
 from ringraft.training.campaign_view import counted_games
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.planners.judging import MinScore
@@ -104,9 +105,14 @@ async def test_gates_that_void_games_keep_undecided_are_a_problem(run, kind):
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_loop_notices_that_its_models_beat_themselves_and_withholds_its_verdict(run, kind):
     toy = await uneven(run, kind)
-    assert [one.kind for one in await toy.of_results()] == ["match_uneven"]
+    [problem] = await toy.of_results()
+    assert problem.kind == "match_uneven" and problem.fix.endswith("ringraft elo exclude toy_2p --until 0s")
+    [warning] = (await run.get("/elo/leaderboard"))["warnings"]
+    assert warning.startswith("toy_2p has uneven matches. No rating holds")
     verdict = await toy.verdict()
     assert verdict["state"] == "unconfirmed" and verdict["uneven_score"] == pytest.approx(0.75, abs=0.02)
+    await run.post("/elo/exclude", config="toy_2p", until=rfc3339(run.tables.wall_ms + 1))
+    assert await toy.of_results() == [] and "warnings" not in await run.get("/elo/leaderboard")
 
 
 async def test_a_healthy_loop_has_none_of_these_problems(run):

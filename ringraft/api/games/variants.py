@@ -60,7 +60,7 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
         return config
     if config.get("num_players") not in (None, players):
         detail = f"num_players is {shown(config['num_players'])}, but {name} has {players} players"
-        raise Problem("conflict", f"{detail}; give {game} as board_type")
+        raise Problem("conflict", f"{detail}; leave num_players out, or give {game} as board_type")
     return dict(
         sorted({**config, "board_type": game_catalog.board_type_of(tables, game), "num_players": players}.items())
     )

@@ -35,6 +35,7 @@ from ringraft.training.history.leaderboard import rating_view, result_view, work
 from ringraft.training.history.progress import origins
 from ringraft.training.history.result_table import digest_of
 from ringraft.training.history.results import Results
+from ringraft.training.ratings.answers import uneven_text
 from ringraft.training.ratings.results import (
     BUCKETS,
     GAMES_MAX,
@@ -71,14 +72,14 @@ BODY: Final = Object(
         "board_type": Field(
             String(64, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", what="a game name"), "A game or a variant.", required=True
         ),
-        "num_players": Field(Integer(2, PLAYERS_MAX), "Default: 2.", refers=True),
+        "num_players": Field(Integer(2, PLAYERS_MAX), "Default: 2, unless the game is for more.", refers=True),
         "result_id": Field(
             ID, "An id for these games. Sending the same id again never has a second effect.", refers=True
         ),
         "candidate": Field(AGENT, "The player whose wins, draws and losses are given."),
-        "opponent": Field(AGENT, "The other player."),
+        "opponent": Field(AGENT, "The player in all other seats."),
         "wins": Field(COUNTED, "The candidate's wins. Default: 0."),
-        "draws": Field(COUNTED, "Default: 0."),
+        "draws": Field(COUNTED, "The games whose first place all seats share. Default: 0."),
         "losses": Field(COUNTED, "The candidate's losses. Default: 0."),
         "seats": Field(
             Array(AGENT, PLAYERS_MAX, 2, unique=True),
@@ -149,6 +150,7 @@ async def leaderboard(call: Call) -> Leaderboard:
     await call.node.replica.wait_archived()
     rows: list[Rating] = []
     next_cursor: str | None = None
+    warnings: list[str] = []
     try:
         async with asyncio.timeout(COMPUTE_S_MAX):
             digest = digest_of(await results.buckets())
@@ -160,6 +162,8 @@ async def leaderboard(call: Call) -> Leaderboard:
                 first = shown if each == at else 0
                 last = first + limit - len(rows)
                 ratings = await results.ratings(each)
+                if ratings.uneven_score is not None:
+                    warnings.append(f"{each} has uneven matches. {uneven_text(ratings.uneven_score)}")
                 found = list(enumerate(ratings.rows, 1))
                 if experiment:
                     own = {None, *(await line_of(call, joined(each, experiment))).generations}
@@ -171,7 +175,8 @@ async def leaderboard(call: Call) -> Leaderboard:
                     break
     except TimeoutError:
         raise Problem("rate_limited", "the ratings are being computed; retry later") from None
-    return {"items": rows, "next_cursor": next_cursor, "digest": digest}
+    page: Leaderboard = {"items": rows, "next_cursor": next_cursor, "digest": digest}
+    return {**page, "warnings": warnings} if warnings else page
 
 
 def _parse_cursor(cursor: str | None) -> tuple[str, int]:
@@ -235,6 +240,8 @@ async def record(call: Call) -> ResultRecorded:
     tables, faults = call.node.replica.machine.tables, list[Fault]()
     body = variants.split_variant(tables, call.body)
     game = game_catalog.of_config(tables, body)
+    if "candidate" in body and game.players and 2 not in game.players:
+        body = {"num_players": game.players[0], **body}
     body = model_names.resolved(tables, body, game.variant(body), faults, is_open=True, takes_best=False)
     if faults:
         raise problem_from_faults(faults)
@@ -292,10 +299,6 @@ def _summary(body: Body, game: Description) -> Json:
         agents = [identity(body[name], simulations) for name in PAIR if name in body]
         counts = [body.get(name, 0) for name in COUNTS]
         games |= {"agents": agents, "counts": counts}
-        if players != 2:
-            faults.append(
-                Fault("/num_players", f"is {players}: use seats and points for games of more than two players")
-            )
         if not sum(counts):
             faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
     if faults:

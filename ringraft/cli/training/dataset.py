@@ -74,11 +74,13 @@ async def show(target: Target, run: RunName) -> None:
 def _print_dataset(found: Answer) -> None:
     state = found["state"]
     least = [plural(count, unit[:-1]) for unit, count in found["window_size"].items() if count]
+    is_short = any(found["window"][unit] < count for unit, count in found["window_size"].items())
+    window = f"the newest whole items, until they hold {' and '.join(least)}"
     print_fields(
         [
             ("dataset", found["dataset"]),
             *([("games", f"those of {found['games_from']}")] if found.get("games_from") else []),
-            ("window", f"the newest whole items that hold {' and '.join(least)}"),
+            ("window", window + ("; there are not that many yet" if is_short else "")),
             ("best model", found["model"] or "none"),
             ("trainer's state", f"{size(state['bytes'])}, saved {ago(state['saved_at'])}" if state else "none"),
             ("use of games", use_text(found["use"]) if found.get("use") else "none trained on yet"),

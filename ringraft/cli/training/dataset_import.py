@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import plural
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
 from ringraft.cli.training.model_files import put_model
 from ringraft.client import Client
@@ -124,8 +125,6 @@ def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
         if not (found := list(_walk(given))):
             raise _usage(f"{given} holds no file; give the directory of the files of games")
         files |= {os.path.realpath(path): path for path in found}
-    if games is None and files:
-        raise _usage(f"--games is missing; give the number of games in these {len(files)} files")
     if not files and (games or rows):
         raise _usage("--games and --rows need a PATH; give the files of games")
     stats = {path: path.stat() for path in files.values()}
@@ -133,6 +132,8 @@ def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
     with_games = [path for path in ordered if stats[path].st_size and path.name != VIEWER_FILE]
     if ordered and not with_games:
         raise _usage(f"all {len(ordered)} files have 0 bytes or are a {VIEWER_FILE}; give the files of games")
+    if games is None and with_games:
+        raise _usage(f"--games is missing; give the number of games in {plural(len(with_games), 'file')} to import")
 
     def share(total: int, number: int) -> int:
         return total * (number + 1) // len(with_games) - total * number // len(with_games)

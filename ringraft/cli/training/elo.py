@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 import click
 
+from ringraft.base.outcomes import even_text
 from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_fields, printed, render
+from ringraft.cli.support.output import (
+    OutputFormat,
+    ago,
+    echo_err,
+    output_format,
+    print_fields,
+    printed,
+    render,
+    wants_document,
+)
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
@@ -17,13 +31,17 @@ from ringraft.cli.training import experiments, result_exclusions
 from ringraft.cli.training.agents import BOUNDS, short_agent
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
+from ringraft.client import ApiError, ClientError
 from ringraft.client.ratings import Ratings
+from ringraft.games.description import players_of
 
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
 REASONS = {"distrusted": "banned", "outlier": "results differ"}
 RUN = run_argument(required=False, older=["config"])
+VARIANTS_SHOWN = 8
+COUNTS_FORM = "for one agent against another in all other seats, give these two with --wins, --draws and --losses"
 
 
 @click.group()
@@ -50,8 +68,21 @@ def _note(row: Answer) -> str:
     return ",".join(note for note, applies in notes.items() if applies)
 
 
-async def _leaderboard(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
-    return await ratings.leaderboard(None if run is None else run.run, limit=limit)
+def _other_variants(run: RunName | None, shown: str, known: Iterable[str]) -> str:
+    """The hint for a game or board that has more variants than the one that is ``shown``. Otherwise empty."""
+    if run is None:
+        return ""
+    name = "" if run.name is None else f":{run.name}"
+    form = re.compile(rf"{re.escape(run.game)}(\.[\w-]+)?_[0-9]+p{re.escape(name)}")
+    others = sorted(key for key in known if form.fullmatch(key) and key.partition(":")[0] != shown.partition(":")[0])
+    listed = ", ".join(others[:VARIANTS_SHOWN]) + (", …" if len(others) > VARIANTS_SHOWN else "")
+    return listed and f"{run.game} stands for its first variant only; to see another, give {listed}"
+
+
+def _even_wins(page: Answer) -> str:
+    """The hint for a page that has counts of more than two players. Otherwise empty."""
+    players = {players_of(row["config"]) for row in page["items"] if row.get("points") is None}
+    return "; ".join(filter(None, map(even_text, sorted(players))))
 
 
 async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
@@ -66,19 +97,41 @@ async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
 
 
 commands = Commands(Ratings, elo)
-commands.read(
-    "leaderboard", _leaderboard, "Rank the agents of each game variant, or of GAME, by Elo.\n\n"
-    "The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional "
-    "rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The counts "
-    "include gate games. GAME:NAME leaves out the models of the game's other runs.",
-    Rows("items", {"VARIANT": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
-                   "!ELO#": lambda row: f"{row['elo']:.0f}",
-                   "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
-                   "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
-                   "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
-         "no rated games yet"),
-    example="elo leaderboard hex8", options=[RUN, LIMIT],
+LEADERBOARD = Rows(
+    "items",
+    {"VARIANT": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
+     "!ELO#": lambda row: f"{row['elo']:.0f}",
+     "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
+     "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
+     "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
+    "no rated games yet",
 )  # fmt: skip
+
+
+@elo.command()
+@RUN
+@LIMIT
+@cluster_command
+@watchable
+async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
+    """Rank the agents of each game variant, or of GAME, by Elo.
+
+    The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional
+    rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The counts
+    include gate games. GAME:NAME leaves out the models of the game's other runs.
+
+    \b
+    Examples:
+      ringraft elo leaderboard hex8
+    """
+    ratings, known = Ratings(target.client), list[str]()
+    page = await ratings.leaderboard(None if run is None else run.run, limit=limit)
+    if run is not None and not wants_document():
+        with suppress(ClientError):
+            known = await ratings.configs()
+    shown = page["items"][0]["config"] if page["items"] else ""
+    render(page, LEADERBOARD, _other_variants(run, shown, known))
+    warn(page.get("warnings", ()))
 
 
 @elo.command()
@@ -109,7 +162,8 @@ async def progress(target: Target, run: RunName | None) -> None:
     bounds: Answer = None if verdict.get("fall") else verdict["gain"]
     gain = bounds and "{:+d} Elo ({:+d} to {:+d})".format(*(round(bounds[name]) for name in BOUNDS))
     fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
-    render({"config": found["config"], "best": found["best"], **verdict}, lambda _: print_fields(fields, whole=True))
+    answer = {"config": found["config"], "best": found["best"], **verdict}
+    render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
 
 
 def _is_rated(row: Answer) -> bool | str:
@@ -124,17 +178,29 @@ def _score(row: Answer) -> str:
     return f"+{row['wins']} ={row['draws']} -{row['losses']}"
 
 
+HISTORY = Rows(
+    "items",
+    {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
+     "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
+     "?RATED": _is_rated, "WORK ID": "work_id",
+     "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
+     "?AUTHOR": lambda row: row.get("author")},
+    "no results yet",
+)  # fmt: skip
+
+
+def _print_history(page: Answer) -> None:
+    HISTORY(page)
+    if even := _even_wins(page):
+        echo_err(even)
+
+
 commands.read(
     "history", _history, "List the results of matches, newest first.\n\n"
-    "A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion. They are not "
-    "rated, and give only a provisional rating to a model that has no other games. GAME:NAME lists only the "
-    "results of that run's models.",
-    Rows("items", {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
-                   "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
-                   "?RATED": _is_rated, "WORK ID": "work_id",
-                   "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
-                   "?AUTHOR": lambda row: row.get("author")},
-         "no results yet"),
+    "A result of two agents reads +wins =draws -losses, for the first. The second has all other seats. Gate games "
+    "decided a promotion. They are not rated, and give only a provisional rating to a model that has no other games. "
+    "GAME:NAME lists only the results of that run's models.",
+    _print_history,
     example="elo history hex8 --limit 20", options=[RUN, LIMIT],
 )  # fmt: skip
 SET_ASIDE = Rows(
@@ -193,19 +259,30 @@ async def result(target: Target, board_type: str, agents: tuple[str, ...], point
     AGENT is a model's SHA-256 (optionally with @SIMULATIONS), random, mcts-64, or any name. Prints the id of the item
     that holds the result.
 
+    With more than two players, the first of two agents has one seat and the second all others. With --points, each
+    seat has another agent.
+
     \b
     Examples:
       ringraft elo result hex8 my-engine mcts-64 --wins 12 --losses 8
+      ringraft elo result discs.hex7_4p my-engine random --wins 10 --losses 30
     """
     if points is not None:
-        fields["points"] = _points(points)
+        fields |= {"points": _points(points), "num_players": len(agents)}
     elif len(agents) != 2:
-        raise CommandFailed(
-            ExitCode.USAGE, f"a result of {len(agents)} agents needs --points, with a number for each agent"
-        )
+        why = f"a result of {len(agents)} agents needs --points, with a number for each agent"
+        raise CommandFailed(ExitCode.USAGE, f"{why}; {COUNTS_FORM}")
     names = await expand_agents(target.client, agents)
+    if points is not None and len(set(names)) < len(names):
+        raise CommandFailed(ExitCode.ERROR, f"--points needs another agent in each seat; {COUNTS_FORM}")
     fields |= {"seats": names} if points is not None else {"candidate": names[0], "opponent": names[1]}
-    done = await Ratings(target.client).record(board_type, num_players=len(agents), **fields)
+    try:
+        done = await Ratings(target.client).record(board_type, **fields)
+    except ApiError as error:
+        if error.code == "conflict" and points is not None and (seats := players_of(board_type)) != len(agents):
+            why = f"--points needs an agent for each of the {seats} seats of {board_type}"
+            raise CommandFailed(ExitCode.ERROR, f"{why}; {COUNTS_FORM}") from None
+        raise
     render(done, printed(done["work_id"]), "these games were already recorded" if done["status"] == "exists" else "")
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import cost_text, record_text, use_text, verdict_text
+from ringraft.base.outcomes import cost_text, even_note, record_text, use_text, verdict_text
 from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
@@ -189,8 +189,8 @@ def _best_text(model: str | None, rated: Report) -> str | None:
 
 def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
-    errors = f", with {plural(final['errors'], 'error')}" if final["errors"] else ""
-    return f"{record_text(final)} against {opponent}{errors}"
+    void = f", and {plural(final['errors'], 'game')} had no result" if final["errors"] else ""
+    return f"{record_text(final)} against {opponent}{void}{even_note(report.get('num_players'))}"
 
 
 def _run_time_text(report: Report) -> str:
@@ -268,7 +268,8 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"In the gate, {gate}.")
     if final := report.get("final"):
         opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
-        lines.append(f"In the final match against {opponent}, the best {record_text(final)}.")
+        record = record_text(final) + even_note(report.get("num_players"))
+        lines.append(f"In the final match against {opponent}, the best {record}.")
     if report.get("verdict"):
         lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")
     elif history and report.get("config"):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.outcomes import answer_text, even_text
 from ringraft.base.run_name import FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
@@ -209,9 +210,12 @@ async def _start_all(client: Client, kind: Kind, body: dict[str, Any], *, wait: 
     for row in rows:
         if wait and row["id"] is not None:
             report = await follow(client, kind, row["id"])
-            row |= {"state": report["state"], "error": report.get("why") or report["error"]}
-    cells = [(row["id"], row["variant"], row["state"], row["error"]) for row in rows]
-    render({"items": rows}, lambda _: print_table(("ID", "VARIANT", "STATE", "ERROR~"), cells))
+            verdict = (await kind.details(client, report)).get("verdict") if kind.details else None
+            row |= {"state": report["state"], "error": report.get("why") or report["error"], "verdict": verdict}
+    columns: dict[str, Cell] = {"ID": "id", "!VARIANT": "variant", "STATE": "state"}
+    if wait:
+        columns["!STRONGER"] = lambda row: row.get("verdict") and answer_text(row["verdict"])
+    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
     if refusals:
         return ExitCode.ERROR
     return ExitCode.OK if all(row["state"] in ("started", "done") for row in rows) else ExitCode.WORK_FAILED
@@ -330,6 +334,18 @@ def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
     return (Rows("opponents", columns),)
 
 
+def _gauntlet_shown(report: Report) -> Report:
+    """``errors`` counts the games without a result: the void ones, and those of failed items."""
+    shown = {key: value for key, value in report.items() if key not in ("errors", "first_error", "void")}
+    shown["note"] = even_text(report.get("num_players")) or None
+    if report.get("errors"):
+        workers = ", ".join(f"{games:,} void on {node_id}" for node_id, games in report.get("void", {}).items())
+        shown["without a result"] = plural(report["errors"], "game") + (workers and f" ({workers})")
+    if (report.get("first_error") or "") not in (report.get("why") or ""):
+        shown["first cause"] = report["first_error"]
+    return shown
+
+
 GAUNTLET = Kind(
     Gauntlets, "gauntlet", "Test a candidate model against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The candidate is that "
@@ -339,7 +355,7 @@ GAUNTLET = Kind(
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
     {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
     _opponents_table,
-    form=FORM, add_run=_add_candidate,
+    shown=_gauntlet_shown, form=FORM, add_run=_add_candidate,
 )  # fmt: skip
 gauntlet = group_of(GAUNTLET)
 tournament = group_of(Kind(

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.archive.store import Archive
+from ringraft.games.description import players_of
 from ringraft.responses.ratings import Match
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX
@@ -62,6 +63,7 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
         "created_at": first["created_at"],
         "names": names,
         "generations": [side["generation"] for side in sides],
+        "num_players": players_of(first["config"]["sides"]["variant"]),
         "num_games": first["config"]["num_games"],
         "games": counts["games"],
         "wins": counts["wins"],

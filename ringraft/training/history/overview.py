@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from ringraft.responses.play import PlayStats
 from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, RunSummary, TrainedModel, Verdict
-from ringraft.state.records import ACTIVE, CostRecord
+from ringraft.state.records import ACTIVE, FAILED, CostRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.view import cost_view, rfc3339
@@ -44,10 +44,14 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
 
 
 def active_runs(tables: Tables, archived: Mapping[str, int]) -> list[str]:
-    """Return the active configs, without the variants that only hold named runs. Unfinished loops come first."""
+    """Return the active configs, without the variants that only hold named runs. Unfinished loops come first.
+
+    A run whose loop has failed is listed even if it has nothing else.
+    """
     keys = [row["config"] for row in active_configs(tables, archived)]
     holders = {key.partition(SEPARATOR)[0] for key in keys if SEPARATOR in key}
     runs = [key for key in keys if key not in holders or key in keys_of(tables, key)]
+    runs += sorted({loop.key for loop in tables.loops.values() if loop.state == FAILED}.difference(runs))
     looping = {loop.key for loop in tables.loops.values() if not loop.has_ended}
     return sorted(runs, key=lambda key: key not in looping)
 

@@ -310,7 +310,7 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
         count.ledger.add(each.config["opponent"], each)
         if each.tally is not None:
             errors = each.tally.void
-            error = str(each.reported.get("first_error") or "a game ended with an error")
+            error = str(each.reported.get("first_error") or "the match left a game without a result")
         else:
             errors = each.config["num_games"]
             error = each.fault(TALLY)

@@ -47,6 +47,10 @@ def view(
     return answer
 
 
+def uneven_text(score: float) -> str:
+    return f"No rating holds: models score {score:.2f} against themselves, where 0.5 is even."
+
+
 def _sentences(
     found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int, *, has_alarm: bool
 ) -> list[str]:
@@ -54,7 +58,7 @@ def _sentences(
         return ["A rating needs a finished match." if generations else "No training has finished."]
     if found.uneven_score is not None:
         return [
-            f"No rating holds: models score {found.uneven_score:.2f} against themselves, where 0.5 is even.",
+            uneven_text(found.uneven_score),
             "A match must give the candidate one seat, each in turn, and the opponent all others.",
         ]
     name = f"Generation {generations[found.model]}"

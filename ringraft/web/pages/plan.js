@@ -11,6 +11,7 @@ import {
   cost,
   count,
   duration,
+  evenWins,
   gameName,
   NONE,
   number,
@@ -158,7 +159,7 @@ function gauntlet(report) {
       figures(
         [isCheck(report.id) ? "Checked model" : "Candidate", nameOf(judgedBy(report))],
         ["Games", count(report.games)],
-        !isCheck(report.id) && ["Wins / draws / losses", record(report)],
+        !isCheck(report.id) && ["Wins / draws / losses", record(report), evenWins(report)],
         report.errors > 0 && ["Games without a result", count(report.errors), voidByWorker(report)],
       ),
     ),
@@ -194,7 +195,11 @@ function loop(report) {
         state === "running" && ["Now", steps[step] ?? step, step !== "end" && `generation ${before + finished + 1}`],
         ["Best model", shortHash(best)],
         hasGate && ["Gate score to pass", score(report.threshold), EVEN],
-        final && ["Final match against its starting model", score(final.scaled_score), `${record(final)} · ${EVEN}`],
+        final && [
+          "Final match against its starting model",
+          score(final.scaled_score),
+          evenWins(report) ? `${EVEN} · ${record(final)}, where ${evenWins(report)}` : `${record(final)} · ${EVEN}`,
+        ],
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
         ...useFigures(report.use),
         Number.isFinite(report.dollars) && [

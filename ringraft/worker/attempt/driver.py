@@ -59,7 +59,7 @@ from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
-from ringraft.worker.files.window import Windows
+from ringraft.worker.files.window import Windows, why_empty
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
@@ -307,8 +307,10 @@ class Attempt:
             return self._pass_on()
         if executor is None:
             return self._refuse(f"this worker has no executor for work_type {self.work_type!r}")
-        if fault := (executor.refusal and executor.refusal(item)) or executor.fault(config):
-            return self._refuse(fault)
+        if refusal := executor.refusal and executor.refusal(item):
+            return self._refuse(refusal)
+        if fault := executor.fault(config):
+            return self._refuse(why_empty(item) or fault)
         self._executor = executor
         if executor.secrets is not None and config.get("secrets"):
             try:

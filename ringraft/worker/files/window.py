@@ -47,9 +47,20 @@ FOLLOWED_S: Final = 6 * 3600.0
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
+NO_GAMES: Final = (
+    "{0} had no games when this training was added, or all are excluded: add selfplay first, import some, or see the "
+    "exclusions with ringraft dataset show {0}"
+)
 
 Files = Sequence[tuple[str, int]]
 """(SHA-256, time of play in ms), oldest first."""
+
+
+def why_empty(item: Mapping[str, Any]) -> str | None:
+    """The error of a training whose config lists the files of its window, if there are none."""
+    dataset = item.get("game_dataset") or {}
+    is_empty = dataset.get("window") and (item.get("config") or {}).get("files") == []
+    return NO_GAMES.format(dataset["dataset"]) if is_empty else None
 
 
 class Windows:
@@ -82,8 +93,7 @@ class Windows:
         """
         key, files = dataset["dataset"], await self._read(dataset)
         if not files:
-            fix = "add selfplay first, or import some"
-            raise ArgumentError(f"{key} had no games when this training was added, or all are excluded: {fix}")
+            raise ArgumentError(NO_GAMES.format(key))
         self._running[key].append(files[0][1])
         until.callback(self._running[key].remove, files[0][1])
         directory = self._staging.root / DIRECTORY / key

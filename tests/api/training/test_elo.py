@@ -145,6 +145,12 @@ async def test_three_player_games_are_rated_separately(cluster: FakeCluster) -> 
         assert rest["next_cursor"] is None
 
 
+async def test_one_seat_against_three_is_even_with_a_quarter_of_the_wins(cluster: FakeCluster) -> None:
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        await api.post("/elo/result", {**RESULT, "board_type": "toy_4p", "wins": 100, "losses": 300})
+        assert [row["elo"] for row in await board(api, "toy_4p")] == pytest.approx([400, 400], abs=3)
+
+
 async def test_history_pages_from_the_newest(cluster: FakeCluster) -> None:
     async with ApiClient(cluster.nodes["n1"]) as api:
         for number in range(5):
@@ -233,7 +239,7 @@ async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) 
     ("change", "pointers"),
     [
         ({"wins": 0, "losses": 0}, {"/wins"}),
-        ({"num_players": 3}, {"/num_players"}),
+        ({"num_players": 9}, {"/num_players"}),
         ({"seats": ["a", "b"]}, {"/candidate"}),
         ({"candidate": "a b", "wins": -1}, {"/candidate", "/wins"}),
         ({"board_type": "hex 5"}, {"/board_type"}),

@@ -11,12 +11,14 @@ from ringraft.problems.strength import of_ratings, of_strength
 from ringraft.state.model import Purpose
 from ringraft.training.history import lines
 from ringraft.training.history.lines import Verdicts
+from ringraft.worker.files.window import why_empty
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, finish, ok
-from tests.api.training import experiments
+from tests.api.training import experiments, test_rollback
 
 A, B, C, ELSEWHERE = (digit * 64 for digit in "abcd")
 HEX = {"board_type": "hex5"}
+run = test_rollback.run
 
 
 @pytest.fixture
@@ -135,6 +137,23 @@ async def test_the_summary_of_runs_agrees_with_their_progress_and_shares_out_the
     ]
     monkeypatch.setattr(progress, "RUNS_MAX", 1)
     assert await ok(api.get("/training/runs")) == {"items": rows[1:], "others": ["hex5_2p:wide"]}
+
+
+async def test_the_summary_of_runs_has_one_whose_loop_failed_before_its_first_games(run):
+    loop = await run.start("endless")
+    while item := await run.until(lambda item: item["work_type"] == "selfplay"):
+        await run.post("/work/fail", work_id=item["work_id"], token=item["lease"]["token"], error="x", retryable=False)
+    [row] = (await run.get("/training/runs"))["items"]
+    assert (row["config"], row["loop"], row["state"]) == ("toy_2p", loop["id"], "failed")
+
+
+async def test_a_training_whose_games_are_all_excluded_says_so(api):
+    await finish(api, {"work_type": "selfplay", **HEX}, result={"games": 7, "sha256": A})
+    await ok(api.post("/work/add", {"work_type": "training", "config": HEX, "game_dataset": {"window": 5}}))
+    await ok(api.post("/datasets/hex5_2p/exclude", {"positions": [0]}))
+    await ok(api.post("/nodes/register", {"node_id": "w1", "incarnation": 1, "roles": ["worker"]}))
+    item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["training"]})))["work"]
+    assert "all are excluded" in why_empty(item) and why_empty(item | {"config": {"files": [A]}}) is None
 
 
 async def test_an_unknown_config_and_odd_results_give_empty_lists(api):

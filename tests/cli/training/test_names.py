@@ -28,6 +28,43 @@ def imported(ok, directory, *where):
     return json.loads(ok("dataset", "import", *where, directory / "games", *given, "--json"))["model"]
 
 
+def test_an_import_counts_no_empty_file_and_a_short_window_says_so(live, ok, tmp_path):
+    (old := tmp_path / "old").mkdir()
+    for name, text in {"a": "1", "b": "2", "empty": ""}.items():
+        (old / name).write_text(text)
+    assert "games in 2 files to import" in live("dataset", "import", "go", str(old))[2]
+    ok("dataset", "import", "go", old, "--games", 30)
+    assert "files; there are not that many yet" in ok("dataset", "show", "go")
+
+
+def test_results_of_more_players_go_to_the_variant_that_is_named(live, ok):
+    for variant in ("discs.big_4p", "discs.big_2p"):
+        ok("elo", "result", variant, "mine", "random", "--wins", 10, "--losses", 30)
+    _, out, err = live("elo", "history", "discs.big_4p")
+    assert "+10 =0 -30" in out and "winning 1 game in 4 is even" in err
+    for agents, points in (("mine random random random", "1,0,0,0"), ("mine random", "1,0")):
+        code, _, err = live("elo", "result", "discs.big_4p", *agents.split(), "--points", points)
+        assert code == ExitCode.ERROR and "give these two with --wins" in err and "num_players" not in err
+
+
+@pytest.mark.parametrize("command", ["progress", "leaderboard"])
+@pytest.mark.parametrize(
+    ("given", "others"), [("toy", "toy.big_2p, toy.small_3p"), ("toy.small", "toy.small_3p"), ("toy.small_2p", "")]
+)
+def test_the_ratings_of_a_game_name_its_other_variants(run_at, command, given, others):
+    known = ["toy.small_2p", "toy.small_3p", "toy.big_2p", "toy.big_2p:a", "toys_2p"]
+    verdict = {"answer": "Too early", "gain": None, "detail": "Why."}
+    row = {"config": known[0], "rank": 1, "agent": "random", "elo": 400, "is_pinned": True}
+    row |= dict.fromkeys(("games", "wins", "draws", "losses"), 0)
+    with FakeNode() as node:
+        node.answers["GET", "/training/configs"] = (200, {"items": [{"config": key} for key in known]})
+        node.answers["GET", "/training/progress"] = (200, {"config": known[0], "best": None, "verdict": verdict})
+        node.answers["GET", "/elo/leaderboard"] = (200, {"items": [row], "warnings": ["uneven"]})
+        code, _, err = run_at(node.address, "elo", command, given)
+    assert code == 0 and err.partition("to see another, give ")[2].partition("\n")[0] == others
+    assert ("warning: uneven" in err) == (command == "leaderboard")
+
+
 def test_an_export_replaces_nothing_and_enters_no_other_game_unasked(live, ok, tmp_path):
     def refusal(*words):
         before = ok("dataset", "show", "hex8", "--json")
@@ -95,7 +132,7 @@ def test_gate_games_are_not_shown_as_rated(run_at):
     with FakeNode() as node:
         node.answers["GET", "/elo/history"] = (200, {"items": [row | {"is_gate": gate} for gate in (True, False)]})
         lines = run_at(node.address, "elo", "history")[1].splitlines()[1:]
-    assert [line.split()[-4:] for line in lines] == [["no", "w", "yes", "-"], ["yes", "w", "no", "-"]]
+    assert [line.split()[-5:-1] for line in lines] == [["no", "w", "yes", "-"], ["yes", "w", "no", "-"]]
 
 
 def test_an_empty_list_of_generations_names_the_experiments(run_at):

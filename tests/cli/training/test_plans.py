@@ -225,6 +225,35 @@ def test_a_status_marks_an_abandoned_best_model_and_has_the_loops_changes_of_cod
     assert [line for line in lines if "the code" in line] == ["changed for generation 6: the code"]
 
 
+def test_counts_of_four_players_say_what_is_even_and_void_games_are_no_errors(ruined, run_at):
+    report = ruined.answers["GET", "/loop/status"][1]
+    report |= {"num_players": 4, "final": report["final"] | {"errors": 1}}
+    gauntlet = {"state": "done", "num_players": 4, "errors": 1, "first_error": "it hung", "void": {"w1": 1}}
+    ruined.answers["GET", "/gauntlet/status"] = (200, gauntlet)
+    loop, gauntlet = (run_at(ruined.address, kind, "status", "l")[1] for kind in ("loop", "gauntlet"))
+    for text in (loop, gauntlet, run_at(ruined.address, *START, "--wait")[2]):
+        assert "among 4 players, winning 1 game in 4 is even" in text and "error" not in text
+    assert "1 game had no result" in loop
+    assert {"without a result 1 game (1 void on w1)", "first cause it hung"} <= set(lines_of(gauntlet))
+
+
+def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
+    ratios = {"unused_share": 0, "times_trained": 1.5}
+    use = ratios | {"used_games": 80, "unused_games": 0, "repeated_games": 0, "recent": ratios}
+    ungated.answers["GET", "/loop/status"][1]["use"] = use
+    lines = lines_of(run_at(ungated.address, "loop", "status", "l")[1])
+    assert "use 0% left the window untrained, and trained games were used 1.5 times each" in lines
+
+
+def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
+    verdict = {"answer": "Yes", "gain": {"value": 149, "low": 80, "high": 218}, "detail": "Why."}
+    ruined.answers["GET", "/loop/status"][1]["error"] = None
+    ruined.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
+    ruined.answers["GET", "/games/mine"] = (200, {"name": "mine", "boards": {}, "variants": ["mine_2p", "mine_3p"]})
+    lines = lines_of(run_at(ruined.address, "loop", "start", "mine", "--all-variants", "--wait")[1])
+    assert lines[1:] == [f"l mine_{players}p done Yes, +149 Elo (+80 to +218) -" for players in (2, 3)]
+
+
 def test_csv_has_a_gates_interval_as_three_numbers(ruined, run_at):
     headings, row = run_at(ruined.address, "loop", "status", "l", "-o", "csv")[1].splitlines()
     assert "GATE ELO,GATE ELO LOW,GATE ELO HIGH" in headings and ",-470,-623,-318," in row
