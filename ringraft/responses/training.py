@@ -82,6 +82,8 @@ class RolledBack(TypedDict):
     previous_best: int | None
     previous_generation: int
     """The newest generation that was in use. A rollback to it undoes this one, with `previous_best` as `best`."""
+    can_undo: NotRequired[bool]
+    """False if the trainer's state of that generation is not kept, so that no rollback can return to it."""
     next_generation: int
     has_state: bool
     changes_state: bool

@@ -71,6 +71,12 @@ async def rollback(call: Call) -> RolledBack:
         warnings = [*check_files(call, target), *_gate_warnings(tables, target, best)]
         if best is not target:
             check_files(call, replace(best, state=()))
+    left = generations.head(tables, key)
+    way_back = generations.to_go_on_from(tables, key, left)
+    can_undo = True
+    if left != op.to and isinstance(way_back, Rejected):
+        can_undo = False
+        warnings.append(f"no rollback can undo this one, because {way_back.detail}")
     before, protected_from = rules_of(tables, key), rollback_games.first_protected(tables, key)
     if is_dry:
         answer, rules = try_rollback(tables, op)
@@ -80,7 +86,7 @@ async def rollback(call: Call) -> RolledBack:
     done = await with_games(call, op, answer, before, rules, protected_from)
     if target is not None and not op.keeps_games:
         done["warnings"] += await _code_warnings(call.node.replica.machine.tables, target, rules)
-    return {**done, "dry_run": is_dry, "warnings": warnings + done["warnings"]}
+    return {**done, "dry_run": is_dry, "can_undo": can_undo, "warnings": warnings + done["warnings"]}
 
 
 def try_rollback(tables: Tables, op: RollBack) -> tuple[Mapping[str, Any], Sequence[Exclusion]]:

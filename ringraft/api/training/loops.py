@@ -208,14 +208,18 @@ class Loops(plans.Plans):
         order = order_of(tables, name, config) if record.is_endless else None
         verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
         budget = LoopSettings.of_unchecked(config).budget
-        lifts_budget = "budget" in call.body and why_over_budget(tables, record, budget) is None
+        over_budget = why_over_budget(tables, record, budget) if "budget" in call.body else None
+        lifts_budget = "budget" in call.body and over_budget is None
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             gate.check(tables, call.principal, op)  # A change that is refused must leave the source as it is.
             await branches.set_source(call, record.key, name, config)
         answer: LoopChanged = await commit(call, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
-        return {**answer, "config": record.key, "is_resumed": is_resumed, "warnings": self._warnings(call, config)}
+        warnings = self._warnings(call, config)
+        if over_budget is not None:
+            warnings = [f"the loop cannot run, because {over_budget}; give a higher budget", *warnings]
+        return {**answer, "config": record.key, "is_resumed": is_resumed, "warnings": warnings}
 
     def _changes(self, tables: Tables, record: LoopRecord, body: Body) -> Body:
         """The fields of the loop's config that a request changes. None removes a field. Raises Problem."""

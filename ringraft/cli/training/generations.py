@@ -144,7 +144,7 @@ def rollback_lines(done: Mapping[str, Any]) -> list[str]:
     lines += [f"  {label:<17}{value}" for label, value in fields.items() if value]
     if is_dry:
         lines.append("Nothing was changed (--dry-run).")
-    elif left != number or was:
+    elif (left != number or was) and done.get("can_undo", True):
         option = "" if left_best is None or left_best >= left else f" --best {left_best}"
         lines.append(f"To undo it: ringraft model rollback {key}@{left}{option}")
     return lines

@@ -534,6 +534,15 @@ async def test_the_verdict_leaves_an_abandoned_branch_out(run):
     assert all(one["elo"] is not None for one in found["models"])
 
 
+async def test_a_rollback_from_an_imported_model_says_that_it_cannot_be_undone(run):
+    loop = (await run.start("endless"))["id"]
+    await run.until_after(2, "selfplay")
+    await run.post("/loop/cancel", id=loop)
+    await run.post("/datasets/toy/import", source="0" * 64, models=["1" * 64], best="1" * 64)
+    done = await run.post(f"/models/{KEY}/rollback", to=1)
+    assert Naming("undo", "trained elsewhere") in done["warnings"] and not done["can_undo"]
+
+
 async def test_a_promotion_that_the_state_would_undo_warns_and_so_does_one_of_an_abandoned_model(run):
     await run.start("endless")
     await run.until_after(3, "training")

@@ -288,7 +288,7 @@ async def test_a_spent_budget_pauses_until_it_is_raised(run, toy, kind):
     status = await run.get(f"/loop/status?id={toy.id}")
     assert (status["state"], status["dollars"], toy.wants_machines()) == ("paused", 0.3, False)
     assert (await run.api.post("/loop/resume", {"id": toy.id}))[1]["detail"] == Naming("$0.30", "$0.25")
-    await toy.set(budget=0.28)
+    assert (await toy.set(budget=0.28))["warnings"][0] == Naming("cannot run", "$0.30", "$0.28")
     assert toy.loop.state == "PAUSED"
     await toy.set(budget=int(re.search(rf"loop set {KEY} budget=(\d+)$", toy.problems["loop_budget_spent"].fix)[1]))
     await control(run.api.node)
