@@ -178,7 +178,7 @@ async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, back_
     """Undo the last update, also one that stopped half way.
 
     Each node that runs the update's release returns to the one that it ran before. A second rollback changes nothing.
-    Nodes are restarted in the same order as in an update. No node is stopped if a previous release could not start.
+    Nodes are restarted in the same order as in an update. If any of them would not start, none is stopped.
 
     \b
     Examples:
