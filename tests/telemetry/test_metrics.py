@@ -8,9 +8,8 @@ from tests.telemetry.entries import applied
 
 class Source:
     def metrics_snapshot(self):
-        status = Status(
-            "n1", Role.LEADER, "n1", Epoch(0, 7), 40, 38, 41, 10, 4096, True, 0.0, (), Timeouts(300, 500, 4000)
-        )
+        timeouts = Timeouts(300, 500, 4000)
+        status = Status(Role.LEADER, "n1", Epoch(0, 7), True, "n1", 40, 38, 41, 10, 4096, 0.0, (), timeouts)
         work = {"by_status": {"PENDING": 3}, "by_type": {"selfplay": 3}, "oldest_pending_age_s": 1.5}
         return Snapshot(
             status,

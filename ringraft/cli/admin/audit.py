@@ -25,7 +25,8 @@ commands = Commands(Admin, audit)
 commands.read(
     "list", Admin.audit, "List the entries, newest first.",
     Rows("items", {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
-                   "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail"},
+                   "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail",
+                   "=+NUMBER#": "number"},
          "the audit log is empty"),
     example="audit list --limit 10",
     options=[click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True,

@@ -99,7 +99,7 @@ async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
 commands = Commands(Ratings, elo)
 LEADERBOARD = Rows(
     "items",
-    {"VARIANT": "config", "RANK#": "rank", "!AGENT": lambda row: short_agent(row["agent"]),
+    {"VARIANT": "config", "RANK#": "rank", "=!AGENT": lambda row: short_agent(row["agent"]),
      "!ELO#": lambda row: f"{row['elo']:.0f}",
      "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
      "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
@@ -182,7 +182,7 @@ HISTORY = Rows(
     "items",
     {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
      "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
-     "?RATED": _is_rated, "WORK ID": "work_id",
+     "?RATED": _is_rated, "=WORK ID": "work_id",
      "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
      "?AUTHOR": lambda row: row.get("author")},
     "no results yet",

@@ -23,10 +23,12 @@ from ringraft.cli.support.output import (
     escape_controls,
     output_format,
     plural,
+    print_ids,
     printed,
     render,
     stderr_console,
     wants_document,
+    wants_ids,
 )
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Cell, Option, Rows, fields_and
@@ -245,12 +247,15 @@ async def _start(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool
 
 def _show(kind: Kind, report: Report, *hidden: str) -> None:
     """Print a status for people, with each error once and no empty table."""
+    if wants_ids():
+        print_ids([report["id"]])
+        return
     why = report.get("why") or ""
     hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
     fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems")}
     fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
     # They come last, because a long history would push them off the screen.
-    for one in report.get("problems", ()) if output_format() is not OutputFormat.ID else ():
+    for one in report.get("problems", ()):
         echo(_problem_line(one))
 
 

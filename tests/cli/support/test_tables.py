@@ -166,7 +166,8 @@ def assert_only_ids(live, commands):
     assert printed["model show hex8_2p"] == [MODEL]
     assert printed["dataset show hex8_2p"] == ["hex8_2p"]
     assert printed[f"work show {LONG}"] == printed[f"campaign show {LONG}"] == [LONG]
-    assert LONG in printed["work list"] and printed["audit list"] == []
+    assert LONG in printed["work list"] and all(map(str.isdigit, printed["audit list"]))
+    assert all(lines == [name.split()[-1]] for name, lines in printed.items() if name.startswith("loop status"))
 
 
 def test_every_table_fits_80_columns_on_a_terminal_and_gives_only_ids_for_o_id(live_cluster, live, tmp_path):
