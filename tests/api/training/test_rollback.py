@@ -538,7 +538,7 @@ async def test_a_rollback_from_an_imported_model_says_that_it_cannot_be_undone(r
     loop = (await run.start("endless"))["id"]
     await run.until_after(2, "selfplay")
     await run.post("/loop/cancel", id=loop)
-    await run.post("/datasets/toy/import", source="0" * 64, models=["1" * 64], best="1" * 64)
+    await run.post("/datasets/toy/import", source="0" * 64, models=["1" * 64], model="1" * 64)
     done = await run.post(f"/models/{KEY}/rollback", to=1)
     assert Naming("undo", "trained elsewhere") in done["warnings"] and not done["can_undo"]
 
