@@ -143,7 +143,7 @@ for line in sys.stdin:
     item = json.loads(line)
     if item["model"] not in models and len(models) < {limit}:
         models[item["model"]] = open(item["model"]).close()
-    open(item["out"] + "/games", "w").close()
+    print("game", file=open(item["out"] + "/games", "w"), flush=True)
     print("{{}}", flush=True)
 """
 
