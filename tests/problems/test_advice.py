@@ -106,7 +106,7 @@ async def voters(run):
 )  # fmt: skip
 async def faulty_workers(run):
     tables, up = run.tables, [machine()]
-    yield nodes.stuck_uploads([machine(upload_fault="a1: HTTP 413")], run.node.settings.notify)
+    yield nodes.stuck_uploads([machine(upload_fault="a1: HTTP 413")], run.api.node.settings.notify)
     commit(run, ops.NodeStatus("w1", 1, True))
     yield nodes.workers_down(tables, [machine(state=MemberState.DEAD)])
     yield nodes.unhealthy_workers([machine(**{HEALTH_FAULT_KEY: "GPU 0 is hot"})])
