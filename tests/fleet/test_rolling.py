@@ -160,7 +160,7 @@ def test_an_update_that_fails_on_the_last_voter_is_undone_by_one_command(four: M
     options = release_options(four)
     succeeds(four.fleet("deploy", "--wheel", str(make_wheel(four.directory, "7.0.0")), *options))
     before = {name: four.running(name) for name in four.names}
-    last = json.loads(succeeds(four.ringraft("status", "--json")).stdout)["leader_id"]
+    last = json.loads(succeeds(four.ringraft("status", "--json")).stdout)["status"]["leader_id"]
     failing = make_wheel(four.directory, "7.0.1", broken_on(last))
     assert outcome(four.fleet("update", "--wheel", str(failing), *options, "--json"))[last]["kind"] == "unhealthy"
     assert four.running("w1") != before["w1"]
