@@ -48,7 +48,7 @@ def train_once(cluster, *words):
     """Return the games that the first training could read, and the use of games that the loop shows."""
     loop = cluster.cli("loop", "start", "toy", "judge_games=2", *words).stdout.strip()
     use = cluster.until(loop, lambda report: report["use"])["use"]
-    cluster.cli("loop", "cancel", loop)
+    assert cluster.post("n1", "/loop/cancel", {"id": loop}).status in (200, 409)  # It may have ended by itself.
     work_id = json.loads(cluster.cli("model", "show", "toy@1", "--json").stdout)["work_id"]
     return cluster.get("n1", f"/work/item/{work_id}").ok()["result"]["got"], use
 
