@@ -40,11 +40,6 @@ class Kind(StrEnum):
         "A voter [fails a health check](../failures.md#a-node-is-degraded).",
     )
     WORKER_UNHEALTHY = "worker_unhealthy", Area.NODES, "A worker's machine fails a health check."
-    UPLOAD_STUCK = (
-        "upload_stuck",
-        Area.NODES,
-        "A worker cannot upload results, as through a [proxy](../../operations/proxy.md).",
-    )
     OVERLOADED = (
         "overloaded",
         Area.NODES,

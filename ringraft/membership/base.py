@@ -23,8 +23,6 @@ HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
 GPU_FAULT_KEY = "gpu_fault"
 """The key that says why some of its GPUs are not offered."""
-UPLOAD_FAULT_KEY = "upload_fault"
-"""The key that names an item whose results the worker cannot upload, and says why."""
 UNENFORCED_KEY = "unenforced_limits"
 """The key there that names the limits of items which the worker was given and cannot enforce."""
 

@@ -19,7 +19,6 @@ from ringraft.membership.base import (
     GPU_FAULT_KEY,
     HEALTH_FAULT_KEY,
     UNENFORCED_KEY,
-    UPLOAD_FAULT_KEY,
     Member,
     MemberState,
     health_faults,
@@ -72,8 +71,6 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
         report[UNENFORCED_KEY] = worker.unenforced_limits[:FAULT_CHARS_MAX]
     if worker is not None and (gpu_faults := worker.gpu_faults):
         report[GPU_FAULT_KEY] = "; ".join(gpu_faults)[:FAULT_CHARS_MAX]
-    if worker is not None and worker.upload_fault is not None:
-        report[UPLOAD_FAULT_KEY] = worker.upload_fault[:FAULT_CHARS_MAX]
     if exposure.is_exposed(settings):
         report[exposure.REPORT_KEY] = True
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})

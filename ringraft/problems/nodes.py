@@ -13,7 +13,6 @@ from ringraft.membership.base import (
     GPU_FAULT_KEY,
     HEALTH_FAULT_KEY,
     UNENFORCED_KEY,
-    UPLOAD_FAULT_KEY,
     MemberState,
     health_faults,
 )
@@ -128,17 +127,6 @@ def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
             cause, page = f"{node_id} has withdrawn a GPU: {fault}", page_of("machines", node=node_id)
             fix = "unless a pool replaces the machine, repair or free the card, and check again: ringraft status"
             yield Problem(Kind.GPU_WITHDRAWN, node_id, WARNING, cause, fix, page, notice=notice)
-
-
-def stuck_uploads(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
-    """The item stays RUNNING and keeps its slot meanwhile."""
-    for member in (one.member for one in machines if one.is_up):
-        if fault := member.resources.get(UPLOAD_FAULT_KEY):
-            node_id = member.node_id
-            notice = Notice("out_of_service", f"Worker {node_id} cannot upload results", after_s=settings.stuck_s)
-            cause, page = f"{node_id} cannot upload the results of {fault}", page_of("machines", node=node_id)
-            fix = "the worker keeps trying, so remove the cause and check again: ringraft status"
-            yield Problem(Kind.UPLOAD_STUCK, node_id, ERROR, cause, fix, page, notice=notice)
 
 
 def unenforced_limits(machines: Sequence[Machine]) -> Iterator[Problem]:

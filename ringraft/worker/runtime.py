@@ -321,11 +321,6 @@ class Worker:
         return self._node.health.faults
 
     @property
-    def upload_fault(self) -> str | None:
-        """An item whose results cannot be uploaded, with the reason."""
-        return next((f"{work_id}: {why}" for work_id, why in self._staging.stuck_uploads.items()), None)
-
-    @property
     def gpu_faults(self) -> list[str]:
         """Why GPUs are not offered."""
         return self._node.cards.faults

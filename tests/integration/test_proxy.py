@@ -111,7 +111,7 @@ def test_an_upload_that_cannot_pass_is_a_problem_that_names_the_limit(tmp_path):
         work_id = cluster.add(work_type="t-write")
 
         def stuck():
-            return [one for one in cluster.get("n1", "/problems").ok()["items"] if one["kind"] == "upload_stuck"]
+            return [one for one in cluster.get("n1", "/problems").ok()["items"] if one["kind"] == "items_waiting"]
 
         (problem,) = eventually(stuck)
         assert work_id in problem["cause"] and "client_max_body_size" in problem["cause"]

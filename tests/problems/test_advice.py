@@ -102,11 +102,10 @@ async def voters(run):
 
 @example(
     "workers_down", "worker_unhealthy", "limits_not_enforced", "worker_out_of_service", "workers_late", "nodes_drained",
-    "worker_over_quota", "node_distrusted", "worker_outlier", "workers_disagree", "upload_stuck",
+    "worker_over_quota", "node_distrusted", "worker_outlier", "workers_disagree",
 )  # fmt: skip
 async def faulty_workers(run):
     tables, up = run.tables, [machine()]
-    yield nodes.stuck_uploads([machine(upload_fault="a1: HTTP 413")], run.api.node.settings.notify)
     commit(run, ops.NodeStatus("w1", 1, True))
     yield nodes.workers_down(tables, [machine(state=MemberState.DEAD)])
     yield nodes.unhealthy_workers([machine(**{HEALTH_FAULT_KEY: "GPU 0 is hot"})])

@@ -63,7 +63,6 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     faults = (
         *nodes.unhealthy_workers(found),
         *nodes.withdrawn_gpus(found),
-        *nodes.stuck_uploads(found, service.node.settings.notify),
         *nodes.workers_out_of_service(tables, found),
     )
     yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)

@@ -20,7 +20,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.traffic import CAUSE, loop_id_of
-from ringraft.data.transfer import StoreUnavailable, TransferFailed
+from ringraft.data.transfer import TransferFailed
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
@@ -44,7 +44,7 @@ from ringraft.worker.attempt.states import (
     Stop,
     advance,
 )
-from ringraft.worker.attempt.waiting import Waiting, shortened, upload_wait
+from ringraft.worker.attempt.waiting import Waiting, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
@@ -636,12 +636,6 @@ class Attempt:
         return None
 
     async def _upload(self) -> Outcome:
-        try:
-            return await self._keep_uploading()
-        finally:
-            self._services.staging.stuck_uploads.pop(self.work_id, None)
-
-    async def _keep_uploading(self) -> Outcome:
         retries = 0
         while True:
             try:
@@ -650,8 +644,6 @@ class Attempt:
             except StoreError as error:
                 return await self._fail_to_store(error)
             except TransferFailed as error:
-                if not isinstance(error, StoreUnavailable):  # The leader reports a failing store itself.
-                    self._services.staging.stuck_uploads[self.work_id] = shortened(error)
                 if retries % RETRIES_PER_NOTE == 0:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
                     logger.warning(message, self.work_id, error)

@@ -17,13 +17,9 @@ RETRY_S: Final = 5.0
 LONG_HASH: Final = re.compile(r"\b([0-9a-f]{12})[0-9a-f]{52}\b")
 
 
-def shortened(error: Exception) -> str:
-    """An upload's error names the file once for each voter, so its hash is shortened."""
-    return LONG_HASH.sub(r"\1", str(error))
-
-
 def upload_wait(error: Exception) -> Wait:
-    return Wait(f"waiting to upload its results: {shortened(error)}")
+    """The error names the file once for each voter, so its hash is shortened."""
+    return Wait("waiting to upload its results: " + LONG_HASH.sub(r"\1", str(error)))
 
 
 class Waiting:

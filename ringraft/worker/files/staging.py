@@ -70,8 +70,6 @@ class Staging:
         self.files = files
         self._transfer = transfer
         self._wait_s = wait_s
-        self.stuck_uploads: dict[str, str] = {}
-        """By work item: why its results could not be uploaded at the last try."""
         self._fetched: dict[asyncio.Task[Any], contextlib.ExitStack] = {}
 
     @property
