@@ -23,6 +23,11 @@ official() {
     rm -r .zip .download
 }
 
+if [ -z "${KATAGO:-}" ] && [ "$(uname -m)" != x86_64 ]; then
+    echo "KataGo has no Linux build for $(uname -m); compile it, and set KATAGO in game.yaml to that engine" >&2
+    exit 1
+fi
+
 # The venv sees the packages of python3, so it uses the pip and the PyTorch that are there.
 python3 -m venv --without-pip .venv
 python3 -c 'import site; print(*site.getsitepackages(), sep="\n")' >"$(echo .venv/lib/*/site-packages)/outer.pth"
@@ -55,7 +60,7 @@ elif [ -n "$conda" ] && [ ! -e katago-cuda ]; then # conda's package is large, a
     "$conda" create --yes --prefix "$PWD/.conda" --override-channels --channel conda-forge "katago=$version=cpu*"
     KATAGO=$PWD/.conda/bin/katago
 else
-    official eigenavx2 .cpu
+    if grep -qw avx2 /proc/cpuinfo; then official eigenavx2 .cpu; else official eigen .cpu; fi
     KATAGO=$PWD/.cpu/AppRun
 fi
 ln -s "$KATAGO" katago

@@ -32,13 +32,15 @@ def machine(tmp_path):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "image"], check=True)
     for tool in TOOLS:
         (tmp_path / "image/bin" / tool).symlink_to(shutil.which(tool))
+    put(tmp_path / "image/bin/uname", "#!/bin/sh\necho x86_64")
+    put(tmp_path / "image/bin/grep", '#!/bin/sh\n[ "$2" = avx2 ]')
     [packages] = tmp_path.glob("image/lib/*/site-packages")
     put(packages / "pip/__main__.py", "import sys; print(*sys.argv[1:], file=open('pip.log', 'a'))")
     put(packages / "torch.py", "def ones(size, device): raise RuntimeError('CUDA unknown error')")
     put(packages / "nvidia/cublas/lib/libcublas.so.12")
     put(packages / "nvidia/cudnn/lib/libcudnn.so.9")
     (releases := tmp_path / "releases/download/v1.16.4").mkdir(parents=True)
-    for build, backend in (("eigenavx2", "Eigen(CPU)"), ("cuda12.8-cudnn9.8.0", "CUDA")):
+    for build, backend in (("eigenavx2", "Eigen(CPU)"), ("eigen", "plain Eigen"), ("cuda12.8-cudnn9.8.0", "CUDA")):
         with zipfile.ZipFile(releases / f"katago-v1.16.4-{build}-linux-x64.zip", "w") as release:
             release.writestr("katago", APP_IMAGE.replace("BACKEND", backend))
     (tags := tmp_path / "archive/refs/tags").mkdir(parents=True)
@@ -81,6 +83,20 @@ def test_an_image_without_the_libraries_of_cuda_12_gets_them_from_pip(machine):
     next(machine.rglob("libcublas.so.12")).unlink()
     assert "my game/.libraries/nvidia/" in bash(machine, "setup.sh")
     assert "nvidia-cublas-cu12" in (machine / "my game/pip.log").read_text()
+
+
+def test_a_processor_without_avx2_gets_the_plain_build(machine):
+    put(machine / "image/bin/grep", "#!/bin/sh\nexit 1")
+    assert "plain Eigen" in bash(machine, "setup.sh")
+
+
+def test_an_arm_processor_needs_an_engine_and_downloads_nothing_without_one(machine):
+    put(machine / "image/bin/uname", "#!/bin/sh\necho aarch64")
+    assert "no Linux build for aarch64" in bash(machine, "setup.sh", code=1)
+    assert not (machine / "my game/.venv").exists()
+    put(machine / "image/bin/compiled", "#!/bin/sh\necho my own engine")
+    shown = bash(machine, "setup.sh", KATAGO="compiled")
+    assert "my own engine" in shown and "x64" not in shown
 
 
 def test_no_stage_falls_back_to_the_cpu(machine):
