@@ -20,14 +20,16 @@ LINE_CHARS_MAX: Final = 4048
 """The longest start command of Vast.ai. A terminal's line may have 4,095 characters."""
 HOME: Final = "~/.local/share/ringraft"
 """Holds a directory for each cluster, and its ``memory``: the addresses and fingerprints that were learned later."""
-PYTHONS: Final = "python3 python python3.14 python3.13 python3.12 python3.11 /opt/conda/bin/python"
+PYTHONS: Final = (
+    "python3 python python3.14 python3.13 python3.12 python3.11 /opt/conda/bin/python /venv/main/bin/python"
+)
 EXEC_UNLESS_TYPED: Final = "case $- in *i*) rr=;; *) rr=exec;; esac; $rr"
 """Signals to a script's shell must reach the worker, and a shell into which the line is pasted must outlive it."""
 SCRIPT: Final = (
     f"for v in {{minors}}; do for p in {PYTHONS}; do "
-    '$p -c "import ssl,sys,zlib;sys.exit(sys.version_info<(3,$v))" 2>/dev/null && '
+    '$p -c "import ssl,sys,zlib;exit(sys.version_info<(3,$v))" 2>&-&&'
     'exec $p -I -c "import base64,zlib;exec(zlib.decompress(base64.b64decode(b\\"{stub}\\")))" "$@"; done; done; '
-    'echo "ringraft: needs Python 3.11 or newer, with ssl, on PATH; found: $(python3 -V 2>&1)" >&2; exit 2'
+    'echo "ringraft: needs Python 3.11 or newer, with ssl; found: $(python3 -V 2>&1)" >&2; exit 2'
 )
 
 

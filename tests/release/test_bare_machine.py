@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import venv
 from dataclasses import replace
 from pathlib import Path
 
@@ -106,10 +107,24 @@ def test_a_python_that_is_too_old_is_named_and_a_newer_one_is_found(cluster, mac
     old = machine.home / "bin" / "python3"
     old.write_text('#!/bin/sh\n[ "$1" = -V ] && echo Python 3.8.10\n')
     old.chmod(0o755)
-    if not os.path.exists("/opt/conda/bin/python"):
-        assert "needs Python 3.11 or newer, with ssl, on PATH; found: Python 3.8.10" in machine.start(line).ends_with(2)
+    if not os.path.exists("/opt/conda/bin/python") and not os.path.exists("/venv/main"):
+        assert "needs Python 3.11 or newer, with ssl; found: Python 3.8.10" in machine.start(line).ends_with(2)
     (machine.home / "bin" / "hidden").rename(machine.home / "bin" / "python3.12")
     assert "/dev/null/data cannot be used" in machine.start(line + " --data-dir /dev/null/data").ends_with(2)
+
+
+@pytest.mark.long
+def test_programs_get_the_environment_of_vasts_image_although_only_it_has_a_new_python(own_cluster, machines):
+    machine = machines(name="hidden")
+    main = machine.home / "venv" / "main"
+    venv.create(main, symlinks=True)
+    (main / "conda-meta").mkdir()
+    machine.environment["ACTIVE_VENV"] = str(main)
+    line = start_command(own_cluster.join_token(), {"worker.executors": EXECUTORS})
+    machine.start(line.replace("/venv/main/", f"{main}/")).ready()
+    work_id = own_cluster.add(work_type="echo")
+    eventually(lambda: own_cluster.item(work_id)["state"] == "COMPLETED", SLOW_S)
+    assert own_cluster.item(work_id)["result"]["python"] == str(main / "bin" / "python3")
 
 
 def test_the_release_is_served_only_for_a_credential(cluster):

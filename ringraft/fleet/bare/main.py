@@ -14,6 +14,7 @@ import zipfile
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
+from ringraft.fleet.bare import image
 from ringraft.fleet.bare.failure import give_up, is_of_pool
 from ringraft.fleet.bare.install import PLATFORM, Releases, torch_directory
 from ringraft.fleet.bare.supervisor import LOST_STOP_S, Lost, Supervisor
@@ -55,6 +56,9 @@ def _raise_stopped(*_: object) -> NoReturn:
 def _run(line: dict[str, Any], program: Path) -> int:
     directory, data_dir, arguments = places(line, sys.argv[1:])
     voters = Voters(line, data_dir)
+    # The built-in trainer uses the PyTorch of the Python that installs the release.
+    if python := image.activate(directory):
+        _start_again(python, program)
     environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
     supervisor = Supervisor(
         voters, Releases(directory, voters), arguments, environment, line["lost_after_s"], keeps_reason=is_of_pool(line)
@@ -128,4 +132,8 @@ def _change_python(offer: Offer, program: Path) -> None:
     if other is None or offer.manifest["platform"] == PLATFORM or torch_directory() is not None:
         return
     if run([other, "-I", "-c", SHOW_PLATFORM], SHOW_PLATFORM_S) == (0, f"{offer.manifest['platform']}\n"):
-        os.execv(other, [other, "-I", str(program), *sys.argv[1:]])
+        _start_again(other, program)
+
+
+def _start_again(python: str, program: Path) -> NoReturn:
+    os.execv(python, [python, "-I", str(program), *sys.argv[1:]])
