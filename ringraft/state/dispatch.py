@@ -43,6 +43,7 @@ from ringraft.state.queue.decision import Decision, EntryContext
 from ringraft.state.schedules import decide as schedule
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide import (
+    agent_name,
     branch,
     campaign,
     choice,
@@ -69,7 +70,7 @@ _MODULES = (
     *(share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
-    *(controller, protection, result_exclusion, pool, schedule, notice, traffic, volume),
+    *(agent_name, controller, protection, result_exclusion, pool, schedule, notice, traffic, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

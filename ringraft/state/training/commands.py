@@ -6,6 +6,7 @@ from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, StoredTotals, WindowSize, command
 from ringraft.state.training.records import (
+    AgentName,
     BackOff,
     CampaignOrder,
     Check,
@@ -338,6 +339,16 @@ class IncludeGames(Op):
     key: str
     selection: Selection
     by: str = ""
+
+
+@command("name_agents", since=10, is_keyed=True)
+class NameAgents(Op):
+    """Name models of a variant. An empty name removes the one that is there. Result: ``{status: named}``."""
+
+    variant: str
+    names: tuple[AgentName, ...]
+    replaces: bool = False
+    """Without it, an agent that has a name keeps it."""
 
 
 @command("exclude_results", since=10, is_keyed=True)

@@ -927,6 +927,21 @@ class ResultExclusionsRecord(Stored):
     rules: tuple[ResultExclusion, ...]
 
 
+@record
+class AgentName:
+    agent: str
+    """A model's SHA-256, which may be followed by ``@SIMULATIONS``."""
+    name: str
+
+
+@stored("agent_names", key=lambda one: one.variant, since=10)
+class AgentNamesRecord(Stored):
+    """The names of a variant's models. Items and results keep the hashes, so a name can change."""
+
+    variant: str
+    names: tuple[AgentName, ...]
+
+
 class Offers(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
@@ -958,6 +973,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     stages: dict[tuple[str, str], StageRecord]
     outliers: dict[str, OutlierRecord]
     result_exclusions: dict[str, ResultExclusionsRecord]
+    agent_names: dict[str, AgentNamesRecord]
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]

@@ -44,6 +44,7 @@ from ringraft.state.queue.decide import preempt
 from ringraft.state.queue.storage.item_codec import unpack_one
 from ringraft.state.records import (
     SEQS_PER_ENTRY,
+    AgentName,
     BackOff,
     CampaignOrder,
     Check,
@@ -252,6 +253,7 @@ EVERY_OP_SINCE_10 = (
     ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", boards=("hex7", "square8")),
     ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),
     ops.ExcludeResults("nim_2p", ResultSelection("gauntlet-1", "greedy", "w7", 5, 9), "ada", "why"),
+    ops.NameAgents("nim_2p", (AgentName("ab" * 32, "first.pt"),), replaces=True),
     ops.ExcludeMatch("nim_2p", "gauntlet-1", "ada", "why"),
     ops.IncludeResults("nim_2p", ResultSelection(node="w7"), "ada"),
 )
@@ -557,6 +559,7 @@ def play_with_a_copy(machine: StateMachine) -> None:
         ops.Claim("second", (), 1, None, None, copies=(lease,)),
         ops.Complete(*lease),
         ops.SetLengths((("selfplay", "copied_2p", 500),)),
+        ops.NameAgents("copied_2p", (AgentName("ab" * 32, "first.pt"),)),
         ops.ExcludeResults("copied_2p", ResultSelection(node="first")),
         ops.Add(NewItem("sync", b"\x80", work_id="awaited")),
         *[ops.Add(NewItem("sync", b"\x80", depends_on=("awaited",)))] * (machine.limits.timers_per_entry + 1),

@@ -186,6 +186,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.ExcludeResults: effects.EXCLUDE,
     ops.IncludeResults: effects.EXCLUDE,
     ops.ExcludeMatch: effects.STEER,
+    ops.NameAgents: effects.STEER,
     ops.DeleteDataset: effects.DELETE,
     ops.OpenVolume: effects.ADD_WORK,
     ops.AddGame: effects.SHIP_CODE,
