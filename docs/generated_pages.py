@@ -1,7 +1,8 @@
 """Generates reference pages from the code.
 
 ``python -m docs.generated_pages`` writes the tables in ``docs/reference/generated``, which are committed. The pages of
-settings, commands and routes are made only for the site: a checkout has defaults.yaml, ``--help`` and /openapi.json.
+settings, commands, routes and methods are made only for the site: a checkout has defaults.yaml, ``--help``,
+/openapi.json and ``help()``.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any
 
 import click
 
-from docs.tables import operations, permissions, problems, training
+from docs.tables import client, operations, permissions, problems, telemetry, training
 from docs.tables.render import cell
 from ringraft.api.app import route_table
 from ringraft.api.server import openapi
@@ -29,10 +30,12 @@ NOTE = "This page is generated from the source by `python -m docs.generated_page
 def committed_pages() -> dict[Path, str]:
     """The text that each committed page should have."""
     pages = {
+        "Client": client.TABLES,
         "Fields": [*training.FIELDS, *operations.FIELDS],
         "Limits": [*training.LIMITS, *operations.LIMITS],
         "Permissions": permissions.TABLES,
         "Problems": problems.TABLES,
+        "Telemetry": telemetry.TABLES,
     }
     return {
         COMMITTED / f"{title.lower()}.md": "\n".join([f"# {title}\n", NOTE, *tables, ""])
@@ -44,6 +47,7 @@ def write(directory: Path) -> None:
     """Write the site's pages; one that has not changed is left alone, so that a second build is quick."""
     directory.mkdir(exist_ok=True)
     pages = {"settings": settings(), "commands": commands(), "api": rest(), "aliases": aliases()}
+    pages["methods"] = client.signatures()
     for name, lines in pages.items():
         path, text = directory / f"{name}.md", "\n".join(lines) + "\n"
         if not path.exists() or path.read_text("utf-8") != text:

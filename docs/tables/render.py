@@ -7,6 +7,9 @@ from typing import Any
 
 from ringraft.base.schema import INTEGER_MAX, Field
 
+UNREACHED_MIN = 10**9
+"""A bound from here on only keeps a number storable, and is not shown."""
+
 
 def table(heading: str, columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A section with one table. Raises ValueError for an empty cell."""
@@ -18,21 +21,26 @@ def table(heading: str, columns: Sequence[str], rows: Iterable[Sequence[str]]) -
     return "\n".join(lines)
 
 
-def fields(heading: str, declared: Mapping[str, Field]) -> str:
-    """A table of fields. An object without a description of its own is listed by its fields, as ``outer.inner``."""
-    return table(heading, ("Field", "Value", "Meaning"), _field_rows(declared, ""))
+def fields(heading: str, declared: Mapping[str, Field], **typed_as: str) -> str:
+    """A table of fields. An object without a description of its own is listed by its fields, as ``outer.inner``.
+
+    ``typed_as`` has the values of the fields that are converted before their schema sees them, or checked after it.
+    """
+    return table(heading, ("Field", "Value", "Meaning"), _field_rows(declared, "", typed_as))
 
 
 def limits(heading: str, rows: Mapping[str, str]) -> str:
     return table(heading, ("What", "Limit"), rows.items())
 
 
-def _field_rows(declared: Mapping[str, Field], prefix: str) -> Iterator[tuple[str, str, str]]:
+def _field_rows(
+    declared: Mapping[str, Field], prefix: str, typed_as: Mapping[str, str]
+) -> Iterator[tuple[str, str, str]]:
     for name, field in declared.items():
         if not field.doc and hasattr(field.type, "fields"):
-            yield from _field_rows(field.type.fields, f"{prefix}{name}.")
+            yield from _field_rows(field.type.fields, f"{prefix}{name}.", typed_as)
         else:
-            values = _values(field.type.json_schema())
+            values = typed_as.get(name) or _values(field.type.json_schema())
             yield f"`{prefix}{name}`", f"{values} (required)" if field.required else values, field.doc
 
 
@@ -56,16 +64,16 @@ def _values(schema: Mapping[str, Any]) -> str:
         case "object":
             return "a map"
         case _:
-            return "as described"
+            raise ValueError(f"{schema} does not say what the field takes; give that to fields()")
 
 
 def _range(schema: Mapping[str, Any]) -> str:
     high = schema.get("maximum", schema.get("exclusiveMaximum", INTEGER_MAX))
     if "exclusiveMinimum" in schema:
         low = f"above {schema['exclusiveMinimum']:,.16g}"
-        return low if high >= INTEGER_MAX else f"{low} and up to {high:,.16g}"
+        return low if high >= UNREACHED_MIN else f"{low} and up to {high:,.16g}"
     low = f"{schema['minimum']:,.16g}"
-    return f"{low} or more" if high >= INTEGER_MAX else f"{low} to {high:,.16g}"
+    return f"{low} or more" if high >= UNREACHED_MIN else f"{low} to {high:,.16g}"
 
 
 def size(count: int) -> str:

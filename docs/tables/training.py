@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from docs.tables.render import fields, limits, size
@@ -39,6 +39,7 @@ from ringraft.worker.process import answers
 
 OF_THE_RUN = ("board_type", "name")
 """A command's first argument stands for these fields."""
+OF_EVERY_PLAN = ("num_players", "params", "requirements", "stage_requirements")
 
 
 def _without(body: Object, names: Collection[str]) -> dict[str, Field]:
@@ -48,26 +49,31 @@ def _without(body: Object, names: Collection[str]) -> dict[str, Field]:
 def _with_traits(name: str, field: Field) -> Field:
     """Add to the meaning of a loop's setting where it does not apply."""
     setting = SETTINGS.get(name)
-    if setting is None:
+    if setting is None or not setting.unused_in:
         return field
-    sentences = [field.doc]
-    if setting.unused_in:
-        sentences.append(f"It has no effect {' or '.join(setting.unused_in)}.")
-    if not setting.traits.can_change:
-        sentences.append("It is fixed at the start.")
-    elif not setting.traits.is_restored:
-        sentences.append("A recovery keeps it.")
-    return replace(field, doc=" ".join(sentences))
+    return replace(field, doc=f"{field.doc} It has no effect {' or '.join(setting.unused_in)}.")
+
+
+def _listed(names: Iterable[str]) -> str:
+    *others, last = (f"`{name}`" for name in names)
+    return f"{', '.join(others)} and {last}"
 
 
 LOOP = {name: _with_traits(name, field) for name, field in _without(loops.KIND.body, OF_THE_RUN).items()}
+TRAITS = {name: SETTINGS[name].traits for name in LOOP if name in SETTINGS}
+FIXED = [name for name, traits in TRAITS.items() if not traits.can_change]
+KEPT = [name for name, traits in TRAITS.items() if traits.can_change and not traits.is_restored]
+STAGE = manifest.STAGE_FIELDS | {stage: Field(Object(own)) for stage, own in manifest.OWN_FIELDS.items()}
+COMMAND = "a list or a string"
 FIELDS = [
-    fields("game.yaml", _without(manifest.GAME, manifest.PLACEHOLDERS)),
-    fields(
-        "A stage", manifest.STAGE_FIELDS | {stage: Field(Object(own)) for stage, own in manifest.OWN_FIELDS.items()}
-    ),
+    fields("game.yaml", _without(manifest.GAME, manifest.PLACEHOLDERS), players="a number or a list", setup=COMMAND),
+    fields("A stage", STAGE, command=COMMAND, weights="a list of numbers"),
     fields("A loop", LOOP),
-    fields("A gauntlet", _without(plans.GAUNTLET.body, (*OF_THE_RUN, "candidate"))),
+    f"\n{_listed(FIXED)} are fixed at the start. A recovery keeps the current {_listed(KEPT)}.",
+    f"\nGauntlets, tournaments and searches take {_listed(OF_EVERY_PLAN)} as a loop does.",
+    fields("A gauntlet", _without(plans.GAUNTLET.body, (*OF_THE_RUN, *OF_EVERY_PLAN, "candidate"))),
+    fields("A tournament", _without(tournament.BODY, (*OF_THE_RUN, *OF_EVERY_PLAN))),
+    fields("A CMA-ES search", _without(cmaes.BODY, (*OF_THE_RUN, *OF_EVERY_PLAN))),
 ]
 
 GAMES = {

@@ -236,7 +236,7 @@ class Replica:
         self.pending += 1
         try:
             future = self._log().propose(command, deadline_s=deadline_s)
-            trace.tracer.follow("propose", future, within=trace.traced_request())
+            trace.tracer.follow(trace.PROPOSE_SPAN, future, within=trace.traced_request())
             return await future
         except ProposalError as fault:
             # The leader checks the version as it proposes; any other node checks it here.

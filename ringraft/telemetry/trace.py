@@ -28,6 +28,17 @@ Kind = Literal["SERVER", "CONSUMER", "INTERNAL"]
 """OpenTelemetry's span kinds: serving a request, running an item, and a step of either."""
 Attributes = Mapping[str, str | int | float]
 
+REQUEST_SPAN: Final = "{method} {route}"
+STREAM_SPAN: Final = "stream {call}"
+PROPOSE_SPAN: Final = "propose"
+ATTEMPT_SPAN: Final = "attempt {work_type}"
+SPAN_HELP: Final = {
+    REQUEST_SPAN: "A request, such as `POST /work/add`, from its authentication to the start of the response.",
+    STREAM_SPAN: "A call on `/work/stream` that belongs to a trace.",
+    PROPOSE_SPAN: "A write's path through the log, until it is applied.",
+    ATTEMPT_SPAN: "An attempt on its worker, from the grant until its outcome is on the worker's disk.",
+}
+
 _request_id: ContextVar[str] = ContextVar("served", default="")
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from docs.generated_pages import COMMITTED, committed_pages
 from docs.tables.render import fields
-from ringraft.base.schema import Field, Integer, Nullable, Object
+from ringraft.base.schema import Anything, Field, Integer, Nullable, Object
 from ringraft.base.topics import TOPICS
 from ringraft.cli.main import ringraft
 from ringraft.games.manifest import PLACEHOLDERS
@@ -68,6 +68,12 @@ def test_a_table_takes_a_fields_range_and_refuses_one_without_a_description() ->
     assert fields("Cards", {"gpu": Field(described)}).endswith("| `gpu.count` | 1 to 5,000 (required) | How many. |")
     with pytest.raises(ValueError, match="`count` has no description"):
         fields("Cards", {"count": Field(Integer())})
+
+
+def test_a_table_hides_a_bound_that_nobody_reaches_and_refuses_a_field_of_no_type() -> None:
+    assert "| 1 or more |" in fields("Games", {"count": Field(Integer(1, 1 << 40), "How many.")})
+    with pytest.raises(ValueError, match="does not say what the field takes"):
+        fields("Games", {"setup": Field(Anything(), "A command.")})
 
 
 @pytest.mark.parametrize(

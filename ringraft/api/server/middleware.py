@@ -392,7 +392,7 @@ def start_span(call: Call, route: Route) -> None:
     if not within and route.is_routine:
         return
     attributes = {"http.request.method": route.method, "http.route": route.path}
-    name = f"{route.method} {route.path}"
+    name = trace.REQUEST_SPAN.format(method=route.method, route=route.path)
     call.span = trace.tracer.begin(name, "SERVER", attributes, within=within, context=call.request_id)
     trace.serve(call.span.context)
     if not call.is_forwarded:

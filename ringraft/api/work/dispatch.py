@@ -172,7 +172,7 @@ class Dispatcher:
             command = node.replica.advised(command)
         future = node.consensus.propose(command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         if call.span.context:
-            trace.tracer.follow("propose", future, within=call.span.context)
+            trace.tracer.follow(trace.PROPOSE_SPAN, future, within=call.span.context)
         future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
 
     def _dispatch_with_archived(self, call: StreamCall) -> None:

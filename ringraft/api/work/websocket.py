@@ -279,7 +279,7 @@ class Connection:
                 raise Problem("bad_json", str(error)) from None
         span = trace.NO_SPAN
         if within:
-            span = trace.tracer.begin(f"stream {name}", "SERVER", {}, within=within, context=within)
+            span = trace.tracer.begin(trace.STREAM_SPAN.format(call=name), "SERVER", {}, within=within, context=within)
         if span.context:
             with trace.serving(span.context):
                 op = verb.build(body, principal)

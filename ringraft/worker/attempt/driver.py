@@ -258,7 +258,8 @@ class Attempt:
             "ringraft.work_type": self.work_type,
             "ringraft.attempt": attempt_of(self._item),
         }
-        span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
+        name = trace.ATTEMPT_SPAN.format(work_type=self.work_type)
+        span = trace.tracer.begin(name, "CONSUMER", facts, within=within, context=within)
         trace.serve(span.context)
         CAUSE.set(self.loop_id)
         try:
