@@ -9,7 +9,7 @@ import secrets
 import unicodedata
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -35,7 +35,13 @@ def token() -> None:
     """
 
 
-class Ttl(click.ParamType[float]):
+if TYPE_CHECKING:
+    FloatType = click.ParamType[float]
+else:
+    FloatType = click.ParamType  # It takes no type argument before click 8.4.
+
+
+class Ttl(FloatType):
     """A duration such as 90s, 30m, 12h or 7d, as seconds. ``never`` is infinite."""
 
     name = "duration"
