@@ -9,6 +9,8 @@ RUN python -m venv /opt/ringraft \
     --no-build-isolation -r requirements/run.txt
 COPY pyproject.toml README.md LICENSE ./
 COPY config config
+COPY docs docs
+COPY examples examples
 COPY ringraft ringraft
 # hatchling is in the lock; nothing is fetched here.
 RUN /opt/ringraft/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation .

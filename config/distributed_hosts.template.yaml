@@ -49,6 +49,6 @@ nodes:
 # node: {roles: [voter, worker]}
 # For pools: the file on this machine with a provider's API key. A deployment copies it to the voters.
 # scaling: {credentials: {vast: vast.key}}
-# Any setting of config/defaults.yaml may go here too, for all machines. A node that you start by hand needs:
+# Any setting ("ringraft manual defaults.yaml") may go here too, for all machines. A node that you start by hand needs:
 # node: {bind: "0.0.0.0:8770"}
 # auth: {secret_file: /etc/ringraft/secret}

@@ -1,4 +1,4 @@
-"""The wheel, installed without extras into an environment of its own and used outside the checkout."""
+"""The wheel, built from the sdist, installed without extras into its own environment, and used outside the checkout."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from ringraft.base import shipped
 from ringraft.base.extras import requirements
+from ringraft.cli import manual
+from ringraft.release import archives
 from tests.waiting import HANG_S
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -102,8 +105,12 @@ def link_required(lines, site):
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
     made = Installed(tmp_path_factory.mktemp("wheel"))
-    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", made.directory]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=HANG_S)
+    build = [sys.executable, "-m", "hatchling", "build", "-d", made.directory, "-t"]
+    subprocess.run([*build, "sdist"], cwd=ROOT, check=True, capture_output=True, timeout=HANG_S)
+    (sdist,) = made.directory.glob("ringraft-*.tar.gz")
+    subprocess.run(["tar", "-xf", sdist], cwd=made.directory, check=True, timeout=HANG_S)
+    unpacked = made.directory / sdist.name.removesuffix(".tar.gz")
+    subprocess.run([*build, "wheel"], cwd=unpacked, check=True, capture_output=True, timeout=HANG_S)
     (wheel,) = made.directory.glob("ringraft-*.whl")
     venv.create(made.directory / "venv", symlinks=True)
     (metadata,) = importlib.metadata.distributions(path=[str(wheel)])
@@ -125,6 +132,28 @@ def test_every_file_of_the_package_is_installed(installed):
     found = contents(installed.site)
     assert sorted(found) == sorted(expected)
     assert found == expected
+
+
+@pytest.mark.parametrize("name", shipped.examples())
+def test_every_example_is_written_as_the_checkout_has_it(installed, name):
+    def contents(root):
+        files = shipped.files_of(root)
+        return {path.relative_to(root): (path.read_bytes(), os.access(path, os.X_OK)) for path in files}
+
+    installed.output("ringraft", "game", "init", f"examples/{name}", "--example", name)
+    assert contents(installed.directory / "examples" / name) == contents(ROOT / "examples" / name)
+
+
+def test_every_page_of_the_manual_is_installed(installed):
+    program = "from ringraft.cli.manual import pages; print(*(f'{n} {p.stat().st_size}' for n, p in pages().items()))"
+    expected = " ".join(f"{name} {path.stat().st_size}" for name, path in manual.pages().items())
+    assert installed.output("python", "-c", program).strip() == expected
+    assert installed.output("ringraft", "manual", "install").startswith("# Install ringraft")
+
+
+def test_a_joining_machine_gets_the_same_release_as_from_a_checkout_without_the_examples(installed):
+    program = "from ringraft.release.archives import describe; print(describe().release_id)"
+    assert installed.output("python", "-c", program).strip() == archives.describe().release_id
 
 
 def test_only_the_modules_of_an_extra_need_it(installed):

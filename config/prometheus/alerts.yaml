@@ -1,5 +1,5 @@
 # Alerts with severity "page" are urgent, and those with severity "ticket" can wait until morning.
-# docs/reference/failures.md has a runbook for each alert.
+# docs/reference/failures.md has a runbook for each alert. "ringraft manual failures" prints that page.
 groups:
   - name: ringraft
     rules:

@@ -45,7 +45,7 @@ def parse(content: bytes) -> ViewerFile:
                 _check_hex_grid(game)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             cause = _cause_of(error, line)[: 2 * TEXT_CHARS_MAX]
-            return {"games": games, "fault": f"line {number}: {cause}; see docs/reference/game-records.md"}
+            return {"games": games, "fault": f'line {number}: {cause}; see "ringraft manual game-records"'}
         games.append(game)
     return {"games": games, "fault": fault}
 

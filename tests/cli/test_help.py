@@ -120,7 +120,7 @@ def test_help_imports_only_its_own_command_and_no_slow_library():
 def test_defaults_that_help_repeats_match_their_source():
     from ringraft.cli.admin import backup, tls
     from ringraft.cli.fleet import shared
-    from ringraft.cli.training import game
+    from ringraft.cli.training import game_init
     from ringraft.cli.work import lock
     from ringraft.client.lock import TTL_S
     from ringraft.fleet.remote import CONNECT_S
@@ -131,7 +131,7 @@ def test_defaults_that_help_repeats_match_their_source():
     assert (backup.INDEX_GAP, lock.TTL_S, shared.CONNECT_TIMEOUT_S) == (INDEX_GAP, TTL_S, CONNECT_S)
     assert (tls.AUTHORITY_DAYS, tls.NODE_DAYS) == (authority.AUTHORITY_DAYS, authority.NODE_DAYS)
     assert (game_options.CHECK_GAMES, game_options.CHECK_GAMES_MAX) == (check.GAMES, results.GAMES_MAX)
-    assert manifest.FILE_NAME in game.TEMPLATE_FILES
+    assert manifest.FILE_NAME == game_init.MANIFEST
 
 
 def test_a_mistyped_command_gets_a_suggestion(run_at):

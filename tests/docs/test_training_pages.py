@@ -19,7 +19,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.timeout(900)
 END_S = 300
 TUTORIAL = "docs/tutorials/game.md"
-NOT_TYPED = ("bin/ringraft dev", "export PATH=")
+NOT_TYPED = "ringraft dev"
 """The fixture starts the cluster."""
 
 
@@ -44,7 +44,7 @@ class Reader:
             (self.directory / name).parent.mkdir(exist_ok=True)
             (self.directory / name).write_text(text)
         for line in listed(page):
-            if not any(part in line for part in NOT_TYPED):
+            if line != NOT_TYPED:
                 self.type(line)
             if line == "ringraft loop status tictactoe":
                 eventually(self.has_paused_on_a_collapse, END_S)

@@ -6,6 +6,7 @@ from argparse import Namespace
 
 import pytest
 
+from ringraft.base import shipped
 from ringraft.cli.main import main
 from ringraft.games import check, manifest
 
@@ -45,6 +46,50 @@ def test_init_overwrites_nothing_and_checks_the_name(cli, tmp_path):
     assert (code, (tmp_path / "game.yaml").read_text()) == (2, "mine") and "already has game.yaml" in err
     code, _, err = cli("init", tmp_path / "new", "--name", "my.game")
     assert code == 2 and "'my.game'" in err and not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("example", [name for name in shipped.examples() if name != "sweep"])
+def test_init_writes_an_example_under_its_own_name_or_another(cli, tmp_path, example):
+    own = manifest.load(shipped.examples()[example]).name
+    for name, words in ((own, []), ("mine", ["--name", "mine"])):
+        code, out, _ = cli("init", tmp_path / name, "--example", example, "--json", *words)
+        assert (code, json.loads(out)["name"], manifest.load(tmp_path / name).name) == (0, name, name)
+
+
+def test_init_keeps_executable_bits_and_folders_and_leaves_out_what_running_left(cli, tmp_path, monkeypatch):
+    source, target = tmp_path / "source", tmp_path / "target"
+    for name in ("run.sh", "lib/data.bin", ".gitignore", "__pycache__/a.pyc", ".venv/bin/python"):
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).write_bytes(b"\xff\r\n")
+    (source / "run.sh").chmod(0o755)
+    monkeypatch.setattr(shipped, "examples", lambda: {"new": source})
+    assert cli("init", target, "--example", "new")[0] == 0
+    files = [path for path in target.rglob("*") if path.is_file()]
+    assert {path.read_bytes() for path in files} == {b"\xff\r\n"}
+    is_executable = {str(path.relative_to(target)): bool(path.stat().st_mode & 0o100) for path in files}
+    assert is_executable == {"run.sh": True, "lib/data.bin": False, ".gitignore": False}
+
+
+def test_init_accepts_an_unchanged_example_and_writes_nothing_beside_a_changed_one(cli, tmp_path):
+    assert cli("init", tmp_path, "--example", "sweep")[0] == 0
+    code, out, _ = cli("init", tmp_path, "--example", "sweep")
+    assert code == 0 and "already has the example" in out
+    (tmp_path / "train.py").write_text("mine")
+    (tmp_path / "sweep.csv").unlink()
+    (tmp_path / "allreduce.py").unlink()
+    (tmp_path / "allreduce.py").symlink_to("elsewhere")
+    code, _, err = cli("init", tmp_path, "--example", "sweep")
+    assert code == 2 and "already has allreduce.py and train.py" in err
+    assert (tmp_path / "train.py").read_text() == "mine" and not (tmp_path / "sweep.csv").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "named"),
+    [(["chess"], ", ".join(shipped.examples())), (["../docs"], "alphazero"), (["sweep", "--name", "x"], "not a game")],
+)
+def test_init_refuses_a_wrong_example(cli, tmp_path, words, named):
+    code, _, err = cli("init", tmp_path / "new", "--example", *words)
+    assert code == 2 and named in err and not (tmp_path / "new").exists()
 
 
 @pytest.mark.parametrize("seed", range(5))

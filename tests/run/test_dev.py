@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -24,7 +23,6 @@ TUTORIAL = "docs/tutorials/sweep.md"
 class Dev:
     def __init__(self, directory):
         self.directory = directory
-        shutil.copytree(ROOT / "examples" / "sweep", directory / "examples" / "sweep")
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
         command = [
             sys.executable,
@@ -58,6 +56,7 @@ class Dev:
 def dev(tmp_path_factory):
     found = Dev(tmp_path_factory.mktemp("dev"))
     try:
+        found.type(*how_to("run-a-program", "game init"))
         yield found
     finally:
         found.process.send_signal(signal.SIGTERM)
@@ -170,7 +169,7 @@ def test_the_all_reduce_of_the_page_sums_over_both_workers(dev, launcher, size):
 @pytest.mark.long
 @pytest.mark.usefixtures("torch")
 def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
-    run, show, kill, logs = how_to("checkpoints")
+    _, run, show, kill, logs = how_to("checkpoints")
     dev.type(run)
     item = eventually(
         lambda: "checkpoint" in (found := call(dev.url, "GET", "/work/item/resume").ok()) and found, END_S

@@ -42,7 +42,7 @@ CHANGE = Object(
         MODE: Field(Choice(MODES), "The consensus mode."),
         MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "The failure detection mode."),
         # Whether a limit is valid depends on the other current limits.
-        **{key: Field(_schema_of(key), "See config/defaults.yaml.", refers=True) for key in LIMIT_OF},
+        **{key: Field(_schema_of(key), "See `ringraft manual defaults.yaml`.", refers=True) for key in LIMIT_OF},
     }
 )
 FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "maxProperties": 1})
@@ -142,6 +142,6 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The change was committed.", ConfigChanged)],
               problems=("conflict", "idempotency_mismatch", "queue_full"), writes=True, body=CHANGE, body_forms=FORMS,
               body_example={MODE: "bully"},
-              doc="Give one mode, or any of the settings that `config/defaults.yaml` marks as cluster-wide. The "
-                  "change is atomic."),
+              doc="Give one mode, or any of the settings that `ringraft manual defaults.yaml` marks as cluster-wide. "
+                  "The change is atomic."),
     ]  # fmt: skip

@@ -129,7 +129,7 @@ def _limit(assignment: str) -> tuple[str, Any]:
     if not is_there:
         raise click.BadParameter(f"{assignment!r}: expected KEY=VALUE")
     if key not in LIMIT_OF:
-        raise click.BadParameter(f"{key} is not a cluster-wide limit; config/defaults.yaml marks those that are")
+        raise click.BadParameter(f'{key} is not a cluster-wide limit; "ringraft manual defaults.yaml" marks those')
     try:
         return key, convert(key, text, text=True)
     except Fault as fault:

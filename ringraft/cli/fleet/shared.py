@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 PREFIX = "/opt/ringraft"
 HEALTH_S = 60.0
+HOSTS_TEMPLATE = '"ringraft manual distributed_hosts.template.yaml" prints a template'
 CONNECT_TIMEOUT_S = 10.0
 CONCURRENCY = 10
 ONE_WAY = "THIS UPDATE CANNOT BE UNDONE: "
@@ -86,7 +87,7 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
         try:
             require_path(hosts, option="--hosts")
         except CommandFailed as missing:
-            fix = "list your machines there, as in config/distributed_hosts.template.yaml"
+            fix = f"list your machines there; {HOSTS_TEMPLATE}"
             raise CommandFailed(ExitCode.USAGE, f"{missing}; {fix}") from None
         cluster = read_cluster(hosts)
         if not re.fullmatch(r"/[A-Za-z0-9_./-]+", prefix) or ".." in prefix:
@@ -110,7 +111,7 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
 
 SHARED = (
     click.option("--hosts", type=click.Path(path_type=Path), default=Path("config/distributed_hosts.yaml"),
-                 show_default=True, metavar="FILE", help="Hosts file; see config/distributed_hosts.template.yaml."),
+                 show_default=True, metavar="FILE", help=f"Hosts file; {HOSTS_TEMPLATE}."),
     click.option("--nodes", "--node", default="", metavar="NAME,…", help="Only these machines. Default: all."),
     click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR",
                  help="Install directory on the machines. The SSH user must be able to write to it."),

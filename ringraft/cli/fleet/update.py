@@ -224,7 +224,7 @@ async def rotate_secret(shared: FleetOptions, secret_file: Path | None, health_s
     pending = file.with_name(f"{file.name}.next")
     new = read_secret(pending) if pending.exists() else None
     if len(lines) > 1 and new not in lines:
-        raise click.UsageError(f"{file} has two secrets; finish that rotation first (docs/reference/security.md)")
+        raise click.UsageError(f'{file} has two secrets; finish that rotation first; see "ringraft manual security"')
     async with shared.pool() as pool:
         await check_secret(shared, pool, "\n".join(lines), must_be_held=new is None)
         if new is None:

@@ -1,26 +1,22 @@
-"""``ringraft game init | check``, which need no cluster. The other ``game`` commands are in ``game_registry.py``."""
+"""``ringraft game check``. The other ``game`` commands are in ``game_init.py`` and ``game_registry.py``."""
 
 from __future__ import annotations
 
 import codecs
-import shlex
 import sys
 from dataclasses import asdict
-from importlib.resources import files
 from pathlib import Path
 
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_boards, checked_params, games_option, param_option
-from ringraft.cli.support.output import echo, echo_err, log_text, plural, render, with_output_options
+from ringraft.cli.support.output import echo_err, log_text, plural, render, with_output_options
 from ringraft.cli.support.tables import print_table
-from ringraft.cli.training import game_registry
-
-TEMPLATE_FILES = ("game.yaml", "nim.py")
+from ringraft.cli.training import game_init, game_registry
 
 
-@click.group(commands=game_registry.COMMANDS)
+@click.group(commands=[game_init.init, *game_registry.COMMANDS])
 def game() -> None:
     """Create, check and register your own games.
 
@@ -32,43 +28,6 @@ def game() -> None:
       ringraft game check nim
       ringraft game add nim
     """
-
-
-@game.command()
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--name", default="nim", show_default=True, help="The game's name, given to commands as board_type.")
-@with_output_options
-def init(directory: Path, name: str) -> None:
-    """Create a small working game to start from.
-
-    The game is Nim, in plain Python, with programs for self-play, training, matches and tuning.
-
-    \b
-    Examples:
-      ringraft game init my_game --name my_game
-    """
-    from ringraft.games import manifest
-
-    if not manifest.NAME.fullmatch(name) or len(name) > manifest.NAME_CHARS_MAX:
-        rule = f"up to {manifest.NAME_CHARS_MAX} letters, digits, _ and -"
-        raise CommandFailed(ExitCode.USAGE, f"--name is {name!r}; use {rule}, as in my_game")
-    if taken := [each for each in TEMPLATE_FILES if (directory / each).exists()]:
-        raise CommandFailed(ExitCode.USAGE, f"{directory} already has {' and '.join(taken)}; name another directory")
-    scalar = f'"{name}"' if name.lower() == "null" else name
-    try:
-        directory.mkdir(parents=True, exist_ok=True)
-        for each in TEMPLATE_FILES:
-            text = (files("ringraft.games") / "template" / each).read_text("utf-8")
-            (directory / each).write_text(text.replace("\nname: nim", f"\nname: {scalar}"), "utf-8")
-    except OSError as error:
-        raise CommandFailed(ExitCode.ERROR, f"cannot write to {directory}: {error.strerror}") from None
-    quoted = shlex.quote(str(directory))
-    render(
-        {"name": name, "directory": str(directory), "files": list(TEMPLATE_FILES)},
-        lambda _: echo(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}"),
-        f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}",
-        f"  ringraft loop start {name} --wait",
-    )
 
 
 @game.command()

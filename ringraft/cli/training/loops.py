@@ -346,7 +346,7 @@ continues it.
 The main settings, with their defaults unless game.yaml has others:
 {_main_settings()}
 
-docs/reference/generated/fields.md lists all settings."""
+"ringraft manual fields" lists all settings."""
 KIND = plans.Kind(
     Loops, "training loop", ABOUT, ABOUT_START, "hex5 generations=4 --wait",
     _advance,

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 CHANGES_SHOWN = 5
 NO_RECORDS = (
     "no game records are kept: it has played no games, its stages wrote no records, or they are beyond the limits; "
-    "see docs/reference/game-records.md"
+    'see "ringraft manual game-records"'
 )
 
 

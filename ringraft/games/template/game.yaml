@@ -1,4 +1,4 @@
-# Try it with "ringraft game check DIR". Every field is described in docs/reference/game-yaml.md.
+# Try it with "ringraft game check DIR". "ringraft manual game-yaml" describes every field.
 name: nim
 players: 2
 # setup: [sh, setup.sh]   # runs once on each worker, for example to make a venv

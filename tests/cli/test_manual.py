@@ -1,0 +1,91 @@
+"""``ringraft manual``, and that nothing sends a user to a file which only a checkout has."""
+
+import ast
+import json
+import re
+
+import pytest
+
+from ringraft.base import shipped
+from ringraft.cli import manual
+from ringraft.cli.main import ringraft
+from tests.cli.kit import ROOT, all_commands
+from tests.test_house import TREES
+
+CHECKOUT_ONLY = re.compile(
+    r"(?<![\w/.-])(?:\.\./)*(?:docs|examples)/\w[\w./-]*|[\w./-]+\.md\b|config/(?:defaults|\w+\.template)\.yaml"
+)
+POINTER = re.compile(r"ringraft manual ([\w./-]+)")
+NOT_SHOWN = {
+    "ringraft/base/problem_kinds.py": "its descriptions are only the cells of a table in the manual",
+    "ringraft/cli/manual.py": "it reads those files",
+    "ringraft/release/archives.py": "it packs config/defaults.yaml",
+}
+
+
+def strings_of(tree):
+    docstrings = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    constants = (node for node in ast.walk(tree) if isinstance(node, ast.Constant) and id(node) not in docstrings)
+    return "\n".join(node.value for node in constants if isinstance(node.value, str))
+
+
+@pytest.fixture(scope="module")
+def shown():
+    """Each text that a user can see, by where it comes from."""
+    texts = {
+        path: strings_of(tree) for path, tree in TREES.items() if path.startswith("ringraft/") and path not in NOT_SHOWN
+    }
+    texts |= {" ".join(words): command.help or "" for words, command in all_commands(ringraft, "ringraft")}
+    directories = [ROOT / "ringraft" / "web", ROOT / "ringraft" / "games" / "template", *shipped.examples().values()]
+    files = [path for one in directories for path in shipped.files_of(one) if "vendor" not in path.parts]
+    files += [ROOT / manual.DEFAULTS, ROOT / "config" / "distributed_hosts.template.yaml"]
+    return texts | {str(path): path.read_text("utf-8") for path in files}
+
+
+def test_no_text_names_a_file_that_only_a_checkout_has(shown):
+    found = {source: named for source, text in shown.items() if (named := CHECKOUT_ONLY.findall(text))}
+    assert found == {}, 'say the fact in place, or write: see "ringraft manual PAGE"'
+
+
+def test_every_page_that_a_text_or_a_link_names_is_printed(shown):
+    pages = manual.pages()
+    named = {name for text in shown.values() for name in POINTER.findall(text)}
+    assert {"game-yaml", "fields", "examples"} <= named
+    links = re.findall(r"\]\((?!https?:)([^)]+)\)", pages["examples"].read_text("utf-8"))
+    for name in (*named, *links):
+        assert manual.page_named(name, list(pages)) in pages
+
+
+@pytest.mark.parametrize(
+    "typed",
+    ["game-yaml", "reference/game-yaml", "docs/reference/game-yaml.md", "../reference/game-yaml.md#setup"],
+)
+def test_a_page_is_printed_by_its_name_its_last_part_or_a_link(run_at, typed):
+    assert run_at(None, "manual", typed) == (0, (ROOT / "docs/reference/game-yaml.md").read_text("utf-8"), "")
+
+
+def test_the_list_has_titles_and_none_of_the_users_own_files(run_at):
+    listed = {row["page"]: row["title"] for row in json.loads(run_at(None, "manual", "--json")[1])["pages"]}
+    assert listed["how-to/install"] == "Install ringraft"
+    assert {name for name in listed if name.startswith("config/")} == {manual.DEFAULTS, *manual.CONFIG_FILES}
+
+
+@pytest.mark.parametrize(
+    ("typed", "code", "words"),
+    [
+        ("ratings", 2, "how-to/ratings or reference/ratings"),
+        ("game-yml", 4, "did you mean 'game-yaml'"),
+        ("../pyproject.toml", 4, "no page '../pyproject.toml'"),
+        ("", 4, "no page ''"),
+    ],
+)
+def test_a_name_that_is_not_one_page_is_refused(run_at, typed, code, words):
+    ended, out, err = run_at(None, "manual", typed)
+    assert (ended, out) == (code, "") and words in err
+
+
+@pytest.mark.parametrize("words", [["manual"], ["game", "init", "new", "--example", "uci"]])
+def test_a_joined_machine_says_that_it_has_no_manual_and_no_examples(run_at, monkeypatch, tmp_path, words):
+    monkeypatch.setattr(shipped, "ROOT", tmp_path)
+    code, _, err = run_at(None, *words)
+    assert code == 1 and "installed with pip" in err
