@@ -3,6 +3,7 @@
     python -m bench.overload
     python -m bench.overload --no-backoff     the callers ignore Retry-After
     python -m bench.overload --tls
+    python -m bench.overload --tls --curve X25519
 
 A caller adds, claims and completes one item after another, over its own connection to the leader. Few callers without
 pauses find the best rate. Then all callers begin within one period, each with its share of five times that rate. A
@@ -145,6 +146,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     name = await cluster.wait_leader()
     leader, term = psutil.Process(cluster.pids()[cluster.voters.index(name)]), await cluster.term()
     ssl = cluster.ssl if isinstance(cluster.ssl, SSLContext) else None
+    if ssl is not None and options.curve:
+        ssl.set_ecdh_curve(options.curve)
     load = Load(cluster.url(name), ssl, backs_off=not options.no_backoff)
     async with Client(map(cluster.url, cluster.voters), tls=lambda: ssl) as client:
         witness, best = Witness(client), Rate(0, 0)
@@ -196,6 +199,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=25, help="how long the overload lasts")
     parser.add_argument("--no-backoff", action="store_true")
     parser.add_argument("--tls", action="store_true")
+    parser.add_argument("--curve", help="the callers' key exchange; default: what this system's OpenSSL prefers")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if min(options.times, options.seconds, options.callers or 1) < 1:

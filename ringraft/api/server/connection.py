@@ -31,8 +31,9 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.admission import LATE_S
+from ringraft.api.server.admission import LATE_S, STARTS_MAX
 from ringraft.api.server.capacity import LARGE_BYTES
+from ringraft.api.server.closing import Closing
 from ringraft.api.server.lanes import OTHER, Lane, lane_of
 from ringraft.api.server.refusals import is_one_request, too_many_requests
 from ringraft.api.server.route import CALL
@@ -47,6 +48,8 @@ HANDSHAKES_MAX: Final = 2
 """TLS handshakes that begin in one iteration of the event loop. Each costs more than a request, and Raft waits."""
 ACCEPTS_MAX: Final = 16
 """The same for connections without TLS, and for those that are closed without a handshake."""
+HANDSHAKE_GAP_S: Final = 0.04
+"""The time between two handshakes while requests queue up. A further connection would then only add to the queue."""
 HELLO_WAIT_S: Final = 1
 """The kernel keeps a TLS connection back until its first message arrives, or for this long."""
 HELLO_AGE_S_MAX: Final = 1.0
@@ -80,6 +83,7 @@ class ConnectionLimiter:
         """``connections_max`` is ``http.connections_max``, or less if the limit of open files is lower."""
         self.admission, self.capacity, self.overload = service.admission, service.capacity, service.overload
         self.capacity.connections_max = connections_max
+        self.closing = Closing()
         self.header_timeout_s = settings.header_timeout_s
         self._settings = settings
         self._service = service
@@ -199,7 +203,18 @@ class Connection(web.RequestHandler):
             self._request_handler = partial(self._serve, self._request_handler)
         self._start_header_timer()
 
+    def eof_received(self) -> bool:  # type: ignore[override]  # asyncio's signature
+        """Keep the socket open until its turn. A TLS transport always closes itself."""
+        if self.transport is None or self.transport.get_extra_info("sslcontext"):
+            return False
+        self._limiter.closing.run(self.transport.close)
+        return True
+
     def connection_lost(self, exc: BaseException | None) -> None:
+        self.transport = None
+        self._limiter.closing.run(partial(self._end, exc))
+
+    def _end(self, exc: BaseException | None) -> None:
         self._limiter.admission.cancel(self._lane, self._start)
         self._take_held()
         self._cancel_header_timer()
@@ -444,6 +459,10 @@ class Listener:
             for task in self._opening:
                 task.cancel()
 
+    def _pause(self, duration_s: float) -> None:
+        self._loop.remove_reader(self._bound.fileno())
+        self._loop.call_later(duration_s, self._resume)
+
     def _resume(self) -> None:
         if self._bound.fileno() >= 0:
             self._loop.add_reader(self._bound.fileno(), self._accept)
@@ -459,8 +478,7 @@ class Listener:
             except OSError as fault:
                 log.warning("cannot accept connections action=accept_failed: %s", fault)
                 self._limiter.overload.note_limit(f"a limit of its system ({fault.strerror})")
-                self._loop.remove_reader(self._bound.fileno())
-                self._loop.call_later(ACCEPT_PAUSE_S, self._resume)
+                self._pause(ACCEPT_PAUSE_S)
                 return
             accepted.setblocking(False)
             tls = self._contexts
@@ -472,6 +490,9 @@ class Listener:
             self._opening.add(task)
             task.add_done_callback(self._opening.discard)
             handshakes += tls is not None
+            if tls and self._limiter.admission.waiting > STARTS_MAX:
+                self._pause(HANDSHAKE_GAP_S)
+                break
             if handshakes == HANDSHAKES_MAX:
                 break
         self._note_backlog()
