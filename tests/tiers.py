@@ -52,7 +52,7 @@ TIERS = {
         "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
-        "api/training/test_safeguards.py", "api/training/test_changes.py",
+        "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_trainer_plays.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
@@ -62,6 +62,7 @@ TIERS = {
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
         "pools/providers/test_slurm.py", "ops", "games/test_check.py", "games/test_examples.py",
+        "games/test_check_trainer.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",

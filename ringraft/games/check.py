@@ -72,7 +72,6 @@ _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 _USES: Final = (
     ("selfplay", {"seed"}, "items may all play the same games"),
     ("selfplay", {"num_games"}, "each item counts as having played num_games games unless its result reports 'games'"),
-    ("train", set(manifest.WINDOW), "the trainer cannot find the self-play files"),
     ("match", {"candidate", "agents"}, "the program does not know which player is the candidate"),
     ("match", {"opponent", "agents"}, "the program does not know which player is the opponent"),
     ("match", {"num_games", "agents"}, "the program does not know how many games to play"),
@@ -171,6 +170,10 @@ def check(source: Path, options: Options) -> Report:
 
 def _unused_placeholders(game: Manifest) -> Iterator[str]:
     uses = list(_USES)
+    if game.trainer_plays:
+        uses.append(("train", {"model", "state"}, "every training starts from nothing"))
+    else:
+        uses.append(("train", set(manifest.WINDOW), "the trainer cannot find the self-play files"))
     if "train" in game.stages:
         uses.append(("selfplay", {"model"}, "self-play never uses a trained model"))
     if max(game.players) > 2:
@@ -218,15 +221,15 @@ def _viewer_warnings(path: Path) -> Iterator[str]:
         yield f"the dashboard cannot show all of {path.name}: {fault}"
 
 
-def _stats_warnings(result: Mapping[str, Any]) -> Iterator[str]:
+def _stats_warnings(stage_name: str, result: Mapping[str, Any]) -> Iterator[str]:
     ignored = result.get("stats")
     if isinstance(ignored, dict):
-        valid = play_stats.stats_of(result)
+        valid = play_stats.training_stats_of(result) if stage_name == "train" else play_stats.stats_of(result)
         ignored = {name: value for name, value in ignored.items() if name not in valid}
     if ignored:
         yield (
-            f"{shown(ignored)} in the stats of selfplay is not plotted; report up to {play_stats.NAMES_MAX} numbers "
-            f'with names of up to {play_stats.NAME_CHARS_MAX} characters, such as {{"stats": {{"moves": 49}}}}'
+            f"{shown(ignored)} in the stats of {stage_name} is not plotted; report up to {play_stats.NAMES_MAX} "
+            f'numbers with names of up to {play_stats.NAME_CHARS_MAX} characters, such as {{"stats": {{"moves": 49}}}}'
         )
 
 
@@ -292,7 +295,9 @@ class _Trial:
         self._trained = set()
         files = self._selfplay("selfplay", {}) if "selfplay" in stages else []
         model = None
-        if "train" in stages and not files:
+        if game.trainer_plays:
+            model = self._train_without_games()
+        elif "train" in stages and not files:
             self._report.steps.append(Step(self._named("train"), "skipped", "there are no games from selfplay"))
         elif "train" in stages and (model := self._first_model(files)):
             more = self._selfplay("selfplay with a model", {"model": model})
@@ -372,6 +377,18 @@ class _Trial:
             "check again with a larger --games"
         )
         return None
+
+    def _train_without_games(self) -> str | None:
+        """Train from nothing, and then from what that has left. Return the first model."""
+        result = self._train("train", {})
+        if result is None:
+            return None
+        model = str(result["model"])
+        if kept := sorted({"model", "state"} & self._game.stages["train"].placeholders):
+            later = self._train(f"train from a {kept[0]}", {"model": model})
+            if later is not None and later["model"] == model:
+                self._report.warnings.append(f"train wrote the same model twice, so it may ignore {{{kept[0]}}}")
+        return model
 
     def _train(self, name: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run the train stage on the state that its last run left."""
@@ -463,7 +480,6 @@ class _Trial:
         result, train = self._run(name, "selfplay", config), self._game.stages.get("train")
         if result is None:
             return []
-        self._report.warnings += _stats_warnings(result)
         rows = result.get("rows")
         self._totals["total_games"] += result["games"]
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0
@@ -517,6 +533,8 @@ class _Trial:
             ending = AttemptFailure(str(error), False)
         if isinstance(ending, Finished):
             step = Step(name, "ok", _summary(work_type, ending.result), result=ending.result)
+            if stage_name in ("selfplay", "train"):
+                self._report.warnings += _stats_warnings(stage_name, ending.result)
             # A missing placeholder has its own warning.
             roles = [role for role in ending.result.get(UNREAD_INPUTS, ()) if unread.has_placeholder(declared, role)]
             self._report.warnings += [unread.warning(stage_name, declared, role) for role in roles]

@@ -75,6 +75,8 @@ class Description:
     """Whether an opening follows from the seed and the game's number alone, so that items can share it."""
     gate: bool = True
     """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
+    trainer_plays: bool = False
+    """Whether the game has no self-play, because its trainer plays its own games."""
     loop_defaults: Params = field(default_factory=dict)
     """The fields that a new loop gets if its request omits them."""
     item_fields: Params = field(default_factory=dict)

@@ -173,7 +173,7 @@ class LoopSettings:
         ),
         default=None,
         traits=_OPTION,
-        unused_in=(LoopKind.WITHOUT_SELFPLAY,),
+        unused_in=(LoopKind.WITHOUT_SELFPLAY, LoopKind.TRAINER_PLAYS),
         affects=(),
         since=0,
     )
@@ -273,7 +273,7 @@ class LoopSettings:
         ),
         default=None,
         traits=LEARNING,
-        unused_in=(),
+        unused_in=(LoopKind.TRAINER_PLAYS,),
         affects=(Stage.TRAIN,),
         since=0,
     )
@@ -281,7 +281,7 @@ class LoopSettings:
         Field(Integer(1, COUNT_MAX), "Train on the newest items that hold this many games, instead of `window`."),
         default=None,
         traits=LEARNING,
-        unused_in=(),
+        unused_in=(LoopKind.TRAINER_PLAYS,),
         affects=(Stage.TRAIN,),
         since=0,
     )
@@ -294,7 +294,7 @@ class LoopSettings:
         ),
         default=0,
         traits=replace(LEARNING, is_compared=False),
-        unused_in=(LoopKind.WITH_END, LoopKind.WITHOUT_SELFPLAY),
+        unused_in=(LoopKind.WITH_END, LoopKind.WITHOUT_SELFPLAY, LoopKind.TRAINER_PLAYS),
         affects=(Stage.TRAIN,),
         since=0,
     )
@@ -369,9 +369,10 @@ class LoopSettings:
         """Like ``of``, but an invalid value counts as omitted. A step that was added by hand may hold anything."""
         return cls.of({name: value for name, value in config.items() if _is_valid(name, value)})
 
-    @property
-    def kinds(self) -> tuple[LoopKind, ...]:
+    def kinds(self, *, trainer_plays: bool) -> tuple[LoopKind, ...]:
         kind = LoopKind.ENDLESS if self.endless else LoopKind.WITH_END
+        if trainer_plays:
+            return kind, LoopKind.TRAINER_PLAYS
         return (kind, LoopKind.WITHOUT_SELFPLAY) if self.games_from else (kind,)
 
     def value_of(self, name: str) -> Any:

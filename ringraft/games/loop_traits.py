@@ -14,11 +14,12 @@ _KEY: Final = "setting"
 
 
 class LoopKind(StrEnum):
-    """A kind of loop, worded to follow "has no effect". A loop with ``games_from`` is of two kinds."""
+    """A kind of loop, worded to follow "has no effect". A loop without self-play is of two kinds."""
 
     ENDLESS = "on an endless loop"
     WITH_END = "on a loop with an end"
     WITHOUT_SELFPLAY = "with games_from"
+    TRAINER_PLAYS = "if the trainer plays its own games"
 
 
 class Stage(Enum):

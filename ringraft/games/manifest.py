@@ -293,6 +293,14 @@ class Manifest:
         """Whether each training leaves a directory to the next."""
         return "train" in self.stages and "state" in self.stages["train"].placeholders
 
+    @property
+    def trainer_plays(self) -> bool:
+        """Whether its trainer plays its own games: there is no self-play, and the train command asks for no games."""
+        if "train" not in self.stages or "selfplay" in self.stages:
+            return False
+        names = {name for argument in self.stages["train"].command for name in commands.placeholders(argument)}
+        return names.isdisjoint((*WINDOW, *TOTALS))
+
 
 def load(directory: Path) -> Manifest:
     """Read the game.yaml at the top of ``directory``. Raises ManifestError."""

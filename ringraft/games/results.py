@@ -89,17 +89,21 @@ class Run:
         # Drop sha256, because planners would take it as the only file to train on.
         return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
 
-    def model(self) -> dict[str, Any]:
+    def model(self, *, has_games: bool = True) -> dict[str, Any]:
         """Validate a train run, and return its result with ``model`` (the file's SHA-256) and ``model_name``.
 
         Both are None after too little new data. A directory is replaced by its archive, and adds ``model_files``.
         """
         expected = (
-            'the model as the only file in {out}, a result such as {"model": "best.pt"} that names a file or a '
-            'directory there, or {"model": null} if there is too little new data'
+            'the model as the only file in {out}, or a result such as {"model": "best.pt"} that names a file or a '
+            "directory there"
         )
+        if has_games:
+            expected += ', or {"model": null} if there is too little new data'
         result = {key: value for key, value in (self._result(expected) or {}).items() if key != "model_files"}
         if (named := result.get("model", "")) is None:
+            if not has_games:
+                raise self._wrong('reported {"model": null}, but no self-play will bring it more games', expected)
             return result | {"model_name": None}
         if (directory := self._directory_in_out(named)) is not None:
             return result | self._packed(directory)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.base import packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
@@ -268,6 +268,29 @@ def _selfplay(item: _Item) -> Result:
 
 
 def _training(item: _Item) -> Result:
+    has_state = "state" in item.stage.placeholders
+    if has_state and "state" not in item.config:
+        raise ArgumentError(f"{{state}} was not in {FILE_NAME} when the game was added; run 'ringraft game add' again")
+    has_games = "files" in item.config or item.task.window() is not None
+    games = _provide_games(item) if has_games else _Games({}, {})
+    state = {"state": item.config["state"]} if has_state else {}
+    run = yield from item.call({"model": item.model(), **state, **games.values})
+    result = run.model(has_games=has_games) | {"from_model": item.config.get("model")} | games.facts
+    if result["model_name"] is not None:
+        (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(result["model_name"]))
+    return result
+
+
+class _Games(NamedTuple):
+    """The games that a training is given."""
+
+    values: dict[str, str | Sequence[str]]
+    """The values of their placeholders."""
+    facts: dict[str, Any]
+    """What the item's result says of them."""
+
+
+def _provide_games(item: _Item) -> _Games:
     files, missing = item.task.window(), item.config.get("files_missing", [])
     files_list, files_dir, used = item.run_dir / WINDOW_FILE, item.run_dir / LINKS_DIRECTORY, item.stage.placeholders
     if files is None:
@@ -282,16 +305,12 @@ def _training(item: _Item) -> Result:
         raise ArgumentError(f"{{{unknown[0]}}} is unknown until every voter runs release 0.3 or later; upgrade them")
     window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
     totals = {name: json.dumps(item.config.get(name)) for name in TOTALS}
-    if "state" in used and "state" not in item.config:
-        raise ArgumentError(f"{{state}} was not in {FILE_NAME} when the game was added; run 'ringraft game add' again")
-    state = {"state": item.config["state"]} if "state" in used else {}
     # Named after the newest file, because a warm command may keep the games that it has read.
     item.inputs[f"{unread.GAMES} to {files[-1].parent.name}"] = files[::-1]
-    run = yield from item.call({"model": item.model(), **state, **window, **totals})
-    result = run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
-    if result["model_name"] is not None:
-        (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(result["model_name"]))
-    return result | ({"window_share": len(files) / listed} if len(files) < listed else {})
+    facts: dict[str, Any] = {"files_missing": missing[:MISSING_SHOWN]}
+    if len(files) < listed:
+        facts["window_share"] = len(files) / listed
+    return _Games({**window, **totals}, facts)
 
 
 def _named_files(item: _Item) -> tuple[list[Path], list[str]]:

@@ -83,7 +83,10 @@ def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[Shape
     if loop.order is not None and not loop.has_ended:
         train = loop.order.train
         is_due = tables.tallies[campaign_id(train)].fresh >= (train.games or 0)
-        shapes |= {shape_of(tables, order) for order in (loop.order.play, train) if is_due or order is not train}
+        if is_due:
+            shapes.add(shape_of(tables, train))
+        if not train.trainer_plays:
+            shapes.add(shape_of(tables, loop.order.play))
     return shapes
 
 

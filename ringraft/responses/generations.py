@@ -16,6 +16,8 @@ class GenerationDetails(Generation):
     """Those of its matches."""
     is_provisional: bool
     losses: dict[str, float]
+    train_stats: dict[str, float | str]
+    """The ``stats`` of its training. A number that is not finite is ``NaN``, ``Infinity`` or ``-Infinity``."""
     stats: PlayStats | None
     settings: Json
     changes: list[RunChange]

@@ -127,6 +127,8 @@ class TrainedModel(TypedDict):
     name: str | None
     bytes: int | None
     losses: dict[str, float]
+    train_stats: dict[str, float | str]
+    """The ``stats`` of its training. A number that is not finite is ``NaN``, ``Infinity`` or ``-Infinity``."""
     node: NotRequired[str | None]
     version: NotRequired[int | None]
     parent_generation: NotRequired[int | None]

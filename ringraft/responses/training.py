@@ -306,6 +306,8 @@ class Game(TypedDict):
     variants: list[str]
     """Each board with each number of players."""
     gate: bool
+    trainer_plays: bool
+    """Whether it has no self-play, because its trainer plays its own games."""
     version: int | None
     bundle: str | None
     added_at: Time | None
@@ -485,6 +487,7 @@ class LoopFigures(Report, Outcome, total=False):
     files: int
     campaigns: list[str]
     is_held_back: bool
+    trainer_plays: bool
     games_from: str | None
     """The experiment whose games it trains on, as it was given."""
     forked_from: str | None

@@ -9,13 +9,15 @@ import { card, table, timeAgo } from "./widgets.js";
 
 /**
  * @typedef {{ generation: number, games: number, means: Record<string, number> }} Stats
- * @typedef {{ generation: number, losses: Record<string, number>, is_abandoned?: boolean }} Model
+ * @typedef {{ generation: number, losses: Record<string, number>, train_stats?: Values,
+ *   is_abandoned?: boolean }} Model
  * @typedef {{ old: number, new: number }} Versions
  * @typedef {{ generation: number, at: string, by: string, text: string, label: string,
  *   version: Versions | null }} Change
  * @typedef {{ config: string, models: Model[], stats?: Stats[], changes?: Change[] }} Progress
  * @typedef {{ x: number, label: string, color: string }} Mark
- * @typedef {{ generation: number, values: Record<string, number> }} Point
+ * @typedef {{ generation: number, values: Values }} Point
+ * @typedef {Record<string, number | string>} Values a number that is not finite is a text
  */
 
 const CHARTS_MAX = 16;
@@ -50,38 +52,49 @@ export function marksOf({ changes = [] }, branches) {
  * One card for each name, because the values differ in scale. The axes fit the generations that are not abandoned.
  * @param {Progress} progress
  * @param {Point[]} points
- * @param {{ kind: string, color: string, marks: Mark[] }} look
+ * @param {{ kind: string, color: string, marks: Mark[], source?: string }} look
  */
-function curveCards({ config, models }, points, { kind, color, marks }) {
+function curveCards({ config, models }, points, { kind, color, marks, source }) {
   const abandoned = new Set(models.filter((model) => model.is_abandoned).map((model) => model.generation));
   const newestNames = new Set(points.toReversed().flatMap((point) => Object.keys(point.values)));
   return [...newestNames].slice(0, CHARTS_MAX).map((name) => {
     const known = points.filter((point) => Object.hasOwn(point.values, name));
-    const kept = known.map((point) => (abandoned.has(point.generation) ? null : point.values[name]));
-    const left = known.map((point) => (abandoned.has(point.generation) ? point.values[name] : null));
+    const values = known.map((point) => point.values[name]).map((value) => (typeof value === "number" ? value : null));
+    const kept = known.map((point, index) => (abandoned.has(point.generation) ? null : values[index]));
+    const left = known.map((point, index) => (abandoned.has(point.generation) ? values[index] : null));
+    const notFinite = known
+      .filter((_, index) => values[index] === null)
+      .map((point) => ({ x: point.generation, label: point.values[name], color: "red" }));
     const fitted = kept.filter((value) => value !== null);
     const series = [{ label: words(name), color, style: "marked", values: kept }];
-    if (fitted.length < known.length) series.push({ label: "Abandoned", color: "amber", style: "dots", values: left });
+    if (left.some((value) => value !== null)) {
+      series.push({ label: "Abandoned", color: "amber", style: "dots", values: left });
+    }
     const curve = chart({
-      label: `${name} by generation`,
+      label: `${name}${source ? ` of ${source}` : ""} by generation`,
       xLabel: "Generation",
       x: known.map((point) => point.generation),
       series,
       fit: fitted.length > 0 ? [Math.min(...fitted), Math.max(...fitted)] : undefined,
-      marks: marks.map((mark) => ({ ...mark, label: "" })),
+      marks: [...notFinite.toReversed(), ...marks.map((mark) => ({ ...mark, label: "" }))],
       onPick: generationOpener(config),
     });
-    return card(words(name), { class: kind }, curve);
+    return card(words(name), { class: kind, aside: source && h("small", source) }, curve);
   });
 }
 
 /**
+ * The statistics of self-play, and then those of the trainings.
  * @param {Progress} progress
  * @param {Mark[]} marks
  */
 export function statCards(progress, marks) {
-  const points = (progress.stats ?? []).map(({ generation, means }) => ({ generation, values: means }));
-  return curveCards(progress, points, { kind: "stat", color: "cyan", marks });
+  const played = (progress.stats ?? []).map(({ generation, means }) => ({ generation, values: means }));
+  const trained = progress.models.map(({ generation, train_stats: values = {} }) => ({ generation, values }));
+  return [
+    ...curveCards(progress, played, { kind: "stat", color: "cyan", marks }),
+    ...curveCards(progress, trained, { kind: "train-stat", color: "violet", marks, source: "training" }),
+  ];
 }
 
 /**

@@ -34,6 +34,8 @@ def description(manifest: Manifest) -> bytes:
         value["state_with_model"] = True
     if (play := manifest.stages.get("selfplay")) is not None and not play.warm:
         value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
+    if manifest.trainer_plays:
+        value["trainer_plays"] = True
     if manifest.loop:
         value["loop"] = manifest.loop
     if manifest.boards:
@@ -63,6 +65,8 @@ def registered(record: GameRecord, name: str = "") -> Description:
         match_params=used,
         fixed_params=fixed,
     )
+    if value.get("trainer_plays"):
+        game = replace(game, trainer_plays=True, plan_fields={**game.plan_fields, "trainer_plays": True})
     return replace(game, loop_defaults=value.get("loop", {}), boards=boards)
 
 

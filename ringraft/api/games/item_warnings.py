@@ -60,7 +60,7 @@ def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, 
     faults = game_catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
     if not faults and (hint := missing_extra_hint(tables, work_type, name)):
         faults = [Fault("/config/board_type", hint, "unsatisfiable")]
-    if faults or waits or work_type == "selfplay":
+    if faults or waits or work_type == "selfplay" or (work_type == "training" and game.trainer_plays):
         return faults
     return _missing_inputs(tables, work_type, config, game_catalog.with_players(tables, dict(config))[1])
 

@@ -125,6 +125,7 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
     return AddGame(
         game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces,
         game.has_state, game.has_new_fields, game.loop is not None, tuple(game.boards), game.has_first_game,
+        trainer_plays=game.trainer_plays,
     )  # fmt: skip
 
 
@@ -285,6 +286,7 @@ def _view(tables: Tables, known: Description) -> Game:
         "boards": {name: dict(values) for name, values in known.boards.items()},
         "variants": all_variants,
         "gate": known.gate,
+        "trainer_plays": known.trainer_plays,
         "version": record.version if record else None,
         "bundle": record.bundle.hex() if record else None,
         "added_at": rfc3339(record.added_wall_ms) if record else None,

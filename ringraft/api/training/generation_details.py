@@ -18,9 +18,9 @@ from ringraft.responses.generations import DetailedGenerations, GenerationDetail
 from ringraft.responses.ratings import Words
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history.changes import changes_view, settings_at
-from ringraft.training.history.lines import Line
+from ringraft.training.history.lines import UNTRAINED, Line
 from ringraft.training.history.play import read_stats
-from ringraft.training.history.progress import losses_of
+from ringraft.training.history.progress import details_of
 from ringraft.training.ratings.answers import between, interval_view
 from ringraft.training.ratings.statistics import Interval
 
@@ -32,8 +32,8 @@ async def list_details(call: Call) -> DetailedGenerations:
     key = variants.used_key(tables, call.params["config"])
     page = await generations.list_generations(call)
     line = await line_of(call, key)
-    losses = await call.node.archive.read(
-        partial(losses_of, config=key, models=[row["model"] for row in page["items"]])
+    trained = await call.node.archive.read(
+        partial(details_of, config=key, models=[row["model"] for row in page["items"]])
     )
     numbers = [row["generation"] for row in page["items"]]
     stats = {row["generation"]: row for row in await read_stats(tables, key, numbers)}
@@ -42,6 +42,7 @@ async def list_details(call: Call) -> DetailedGenerations:
     for row in page["items"]:
         number = row["generation"]
         rating = line.rated.get(row["model"])
+        details = trained.get(row["model"], UNTRAINED)
         rows.append(
             {
                 **row,
@@ -50,7 +51,8 @@ async def list_details(call: Call) -> DetailedGenerations:
                 "error": rating.error if rating else None,
                 "games": rating.games if rating else 0,
                 "is_provisional": rating is not None and rating.is_provisional,
-                "losses": losses.get(row["model"], {}),
+                "losses": details["losses"],
+                "train_stats": details["train_stats"],
                 "stats": stats.get(number),
                 "settings": settings_at(tables, key, number),
                 "changes": [change for change in changes if change["generation"] == number],

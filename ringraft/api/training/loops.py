@@ -38,7 +38,7 @@ from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.exclusions import rules_of
-from ringraft.state.training.loops import CONTROLLER_SINCE
+from ringraft.state.training.loops import CONTROLLER_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
@@ -96,6 +96,8 @@ class Loops(plans.Plans):
         game = game_catalog.of_config(tables, body)
         _refuse_board_as_name(call.body, game)
         _check_version(tables, call.body)
+        if game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
+            raise _needs_upgrade(tables, "a loop without self-play", TRAINER_PLAYS_SINCE)
         if body.pop(continuation.KEEP, False):
             key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
             return continuation.with_kept(tables, key, body)
@@ -140,7 +142,7 @@ class Loops(plans.Plans):
         settings = LoopSettings.of(config)
         idle = [
             f"{name} has no effect {kind}"
-            for kind in settings.kinds
+            for kind in settings.kinds(trainer_plays=Game.of(config).trainer_plays)
             for name, setting in SETTINGS.items()
             if name in call.body and kind in setting.unused_in
         ]
@@ -148,7 +150,8 @@ class Loops(plans.Plans):
         return super()._warnings(call, config) + idle + branched + safeguards.warnings(call, settings)
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
-        return tuple(one for one in STAGES if one != GAMES or not LoopSettings.of(config).games_from)
+        has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))
+        return tuple(work_type for work_type in STAGES if work_type != GAMES or has_selfplay)
 
     async def control(self, call: Call) -> LoopChanged:
         """Pause, resume or cancel a loop."""
@@ -282,8 +285,12 @@ def _check_version(tables: Tables, request: Body) -> None:
     """Raise Problem for a setting that an older voter would ignore when it leads."""
     for name, setting in SETTINGS.items():
         if name in request and tables.version < setting.since:
-            needs = f"{name} needs command version {setting.since}, but some voters have only {tables.version}"
-            raise Problem("upgrading", f"{needs}: upgrade them first")
+            raise _needs_upgrade(tables, name, setting.since)
+
+
+def _needs_upgrade(tables: Tables, what: str, version: int) -> Problem:
+    needs = f"{what} needs command version {version}, but some voters have only {tables.version}"
+    return Problem("upgrading", f"{needs}: upgrade them first")
 
 
 def _refuse_board_as_name(request: Body, game: Description) -> None:

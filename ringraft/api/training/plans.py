@@ -145,10 +145,8 @@ class Plans:
             raise problem_from_faults(faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         faults = _as_params(game, config)
-        if (
-            faults := game_catalog.faults_of(game, {**body, "params": config.get("params")}, self._kind.work_types)
-            + faults
-        ):
+        faults = game_catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
+        if faults:
             raise problem_from_faults(faults)
         if game.tuning.weights and self._kind.name == "cmaes" and "dimensions" not in config:
             config.setdefault("mean", list(game.tuning.weights))

@@ -81,7 +81,7 @@ async def add(target: Target, directory: Path) -> None:
         added = await Games(target.client).add(bundle.sha256)
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
-    can_train = {"selfplay", "train", "match"} <= game.stages.keys()
+    can_train = {"train", "match"} <= game.stages.keys() and ("selfplay" in game.stages or game.trainer_plays)
     everywhere = " --all-variants" if game.boards else ""
     hint = f"next: ringraft loop start {game.name}{everywhere} --wait" if can_train else ""
     if failed := added.get("failed_loops"):

@@ -85,7 +85,13 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
         flat["window_games"] = row["window"] and row["window"]["games"]
         flat["stats_games"] = stats["games"]
         flat["changes"] = ", ".join(change["text"] for change in row["changes"])
-        for prefix, values in {"losses": row["losses"], "stats": stats["means"], "settings": row["settings"]}.items():
+        groups = {
+            "losses": row["losses"],
+            "stats": stats["means"],
+            "train_stats": row.get("train_stats", {}),
+            "settings": row["settings"],
+        }
+        for prefix, values in groups.items():
             flat |= {f"{prefix}.{name}": value for name, value in values.items()}
         flat_rows.append(flat)
     others = {name for flat in flat_rows for name in flat}.difference(CSV_FIELDS)

@@ -52,7 +52,7 @@ STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at", "endless", "files",
     "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models", "run_changes",
-    "threshold", "unpriced_share", "verdict",
+    "threshold", "trainer_plays", "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -91,6 +91,8 @@ def _advance(report: Report) -> tuple[int, int | None, str]:
     activity = ACTIVITIES.get(report.get("step", "play"))
     if activity == "self-play" and report.get("games_from"):
         activity = f"waiting for games of {report['games_from']}"
+    elif activity == "self-play" and report.get("trainer_plays"):
+        activity = "training"
     text = f"generation {_newest(report) + 1}: {activity}" if activity else "final match"
     return _finished(report), report.get("generations"), text
 
@@ -157,7 +159,7 @@ def _shown(report: Report) -> Report:
         "final": final and _final_text(report, final),
         "abandoned": generations_text(report["abandoned"]) if report.get("abandoned") else None,
         "items": ", ".join(f"{count:,} {state.lower()}" for state, count in report.get("items", {}).items()),
-        "games": f"{report['games']:,} of self-play" if "games" in report else None,
+        "games": _games_text(report),
         "use": report.get("use") and use_text(report["use"]),
         "started": ago(report.get("created_at")),
         "ended": ago(report.get("ended_at")),
@@ -193,8 +195,17 @@ def _final_text(report: Report, final: Report) -> str:
     return f"{record_text(final)} against {opponent}{void}{even_note(report.get('num_players'))}"
 
 
+def _games_text(report: Report) -> str | None:
+    if report.get("trainer_plays"):
+        return "the trainer plays its own"
+    return f"{report['games']:,} of self-play" if "games" in report else None
+
+
 def _run_time_text(report: Report) -> str:
-    return ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in report.get("busy_s", {}).items())
+    times = dict(report.get("busy_s", {}))
+    if report.get("trainer_plays"):
+        times.pop("selfplay", None)
+    return ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in times.items())
 
 
 def _gate_score(entry: Report) -> str | None:
@@ -220,6 +231,8 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
         "GAMES#": "games",
         "MODEL": lambda row: row["model"][:HASH_CHARS],
     }
+    if not any(entry["games"] for entry in history):
+        del columns["GAMES#"]
     if has_gate:
         columns["GATE SCORE#"] = _gate_score
         columns |= interval_columns("GATE ELO#", "elo")
@@ -276,9 +289,8 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"To see the gain: ringraft elo progress {report['config']}")
     if report.get("ended_at"):
         took = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["created_at"])
-        lines.append(
-            f"It took {format_duration(took.total_seconds())} and played {report['games']:,} games of self-play."
-        )
+        played = "" if report.get("trainer_plays") else f" and played {report['games']:,} games of self-play"
+        lines.append(f"It took {format_duration(took.total_seconds())}{played}.")
         lines.append(f"Run time of its items, uploads included: {_run_time_text(report)}.")
         if report.get("dollars") is not None:
             lines.append(f"It cost {cost_text(report)}.")

@@ -18,7 +18,7 @@ from ringraft.state.training.records import CampaignOrder, CampaignRecord, Tally
 def next_item(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord, units: int) -> NewItem:
     """Return the campaign's next item, which has ``units`` of work. ``tally`` does not count it yet."""
     new = item_with_config(tables, order, _config_of(tables, order, tally, units))
-    if order.is_training:
+    if order.is_training and not order.trainer_plays:
         size = size_of(order)
         if order.loop:
             size = loops.with_new_games(tables, tables.loops[order.loop], size)

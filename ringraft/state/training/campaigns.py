@@ -40,7 +40,7 @@ def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyR
         return 0
     if order.is_training:
         return 1 if _may_start_training(tables, campaign, tally) else 0
-    if _uses_games_of_other_run(tables, order):
+    if _uses_games_of_other_run(tables, order) or _leaves_play_to_trainer(tables, order):
         return 0
     if order.is_loop_play:
         return _games_left_in_lead(tables, order, tally)
@@ -68,6 +68,12 @@ def _uses_games_of_other_run(tables: TrainingTables, order: CampaignOrder) -> bo
     """Return whether this is the self-play of a run that trains on another run's games, and so plays none."""
     key = key_of(order)
     return order.work_type == "selfplay" and source_of(tables, key) != key
+
+
+def _leaves_play_to_trainer(tables: TrainingTables, order: CampaignOrder) -> bool:
+    """Return whether this is the self-play of an endless loop whose trainer plays its own games."""
+    endless = tables.loops[order.loop].order if order.is_loop_play and order.loop in tables.loops else None
+    return endless is not None and endless.train.trainer_plays
 
 
 def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally: TallyRecord) -> int | None:
@@ -202,6 +208,8 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
         return why
     if _uses_games_of_other_run(tables, order):
         return f"{key} plays no games, because it trains on those of {source_of(tables, key)}"
+    if _leaves_play_to_trainer(tables, order):
+        return f"{key} needs no self-play, because its trainer plays its own games"
     if (why := unsatisfiable_because(tables, shape)) is not None:
         return why
     if is_held_back(tables, order):

@@ -443,6 +443,7 @@ class AddGame(Op):
     has_loop_section: Annotated[bool, Since(9)] = False
     boards: Annotated[tuple[str, ...], Since(10)] = ()
     has_first_game: Annotated[bool, Since(10)] = False
+    trainer_plays: Annotated[bool, Since(10, is_hint=True)] = False
 
 
 @command("remove_game", since=6, is_keyed=True)

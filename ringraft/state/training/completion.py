@@ -62,9 +62,11 @@ class Completion:
         return first_gate_step(self._tables, self._item, self._model, self._new_games())
 
     def _new_games(self) -> int | None:
-        """Return the new games that a campaign's training has taken; None if no campaign created the item."""
+        """Return the new games that a campaign's training has taken; None unless a campaign counts them."""
         campaign = self._item.spec.campaign
         if campaign is None or campaign.name not in self._tables.tallies:
+            return None
+        if self._tables.campaigns[campaign.name].order.trainer_plays:
             return None
         return self._tables.tallies[campaign.name].taken
 

@@ -112,6 +112,8 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     if game is not None and work_type != "plan":
         if game.boards or game.has_first_game:
             return True
+        if game.trainer_plays and work_type == TRAINING:
+            return True
         if game.has_loop_section and node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION):
             return True
     if not node.version.startswith(UNNAMED_GAMES_RELEASES):

@@ -25,6 +25,8 @@ HELD_WALL_MS = 253_370_764_800_000
 """The start of the year 9999. The pending items of a paused loop wait until then, or until the loop is resumed."""
 CONTROLLER_SINCE = 9
 """The command version since which items have origins, and the leader's controller decides for a run."""
+TRAINER_PLAYS_SINCE = 10
+"""The command version since which a loop can do without self-play, because its trainer plays its own games."""
 
 
 def origin_of(spec: ItemSpec) -> Origin | None:

@@ -24,6 +24,8 @@ NAMES_MAX = 16
 NAME_CHARS_MAX = 64
 VALUE_MAX = 1e15
 """No sum of such values overflows."""
+NOT_FINITE = ("NaN", "Infinity", "-Infinity")
+"""A stored result has such numbers as text."""
 SINGLE_ITEMS = 32
 PARTS_BYTES_MAX = 16_384
 """A generation's parts of this size, about 200 workers, get no further one. Each completion rewrites them."""
@@ -62,9 +64,22 @@ def stats_of(result: Any) -> dict[str, float]:
     return {name: float(stats[name]) for name in names[:NAMES_MAX]}
 
 
+def training_stats_of(result: Any) -> dict[str, float | str]:
+    """Return the numbers under a training's ``stats``. They are never summed, so those that exploded are kept."""
+    stats = result.get("stats") if isinstance(result, dict) else None
+    if not isinstance(stats, dict):
+        return {}
+    numbers = {name: value for name, value in stats.items() if type(value) in (int, float) or value in NOT_FINITE}
+    names = sorted(filter(_is_name, numbers))
+    return {name: numbers[name] for name in names[:NAMES_MAX]}
+
+
 def _is_valid(name: object, value: Any) -> bool:
-    is_name = isinstance(name, str) and 0 < len(name) <= NAME_CHARS_MAX
-    return is_name and type(value) in (int, float) and abs(value) <= VALUE_MAX
+    return _is_name(name) and type(value) in (int, float) and abs(value) <= VALUE_MAX
+
+
+def _is_name(name: object) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= NAME_CHARS_MAX
 
 
 def add_item(record: PlayStatsRecord, position: int, played: Played, stats: dict[str, float]) -> PlayStatsRecord:

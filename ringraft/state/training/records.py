@@ -88,6 +88,11 @@ class CampaignOrder:
         """Whether it is the training campaign of an endless loop."""
         return bool(self.loop) and self.is_training
 
+    @property
+    def trainer_plays(self) -> bool:
+        """Whether it is a training campaign that needs no games, because the trainer plays its own."""
+        return self.games == 0
+
 
 @stored("campaign", key=lambda one: one.campaign_id.lower())
 class CampaignRecord(Stored):
@@ -181,6 +186,8 @@ class EndlessOrder:
     """No training starts while this many models are being judged."""
     lead_games: Annotated[int, Since(8)] = 0
     """No self-play starts while this many games wait for their first training or are being played. 0 is no limit."""
+    max_lag: Annotated[int | None, Since(10)] = None
+    """The most ``Lag`` of a game that its trainings get. None is no limit."""
 
 
 @record
@@ -695,6 +702,8 @@ class GameRecord(Stored):
     """The names of its boards. The first is the default."""
     has_first_game: Annotated[bool, Since(10)] = False
     """Whether its match command has ``{first_game}``."""
+    trainer_plays: Annotated[bool, Since(10)] = False
+    """Whether its trainings need no games. Workers of release 0.5 would fail them for lack of any."""
 
 
 @stored("game_history", key=lambda one: one.name, since=8)
@@ -734,6 +743,21 @@ class LineageRecord(Stored):
     """What it took to get each model, oldest first."""
 
 
+@record
+class Lag:
+    """How old a training's games were. A game's lag counts the trainings from its model to the one that was updated."""
+
+    games: int
+    """The games of that model and of its ancestors."""
+    total: int
+    most: int
+    """The sum and the highest of their lags."""
+    fresh_games: int
+    """Those with a lag of 0."""
+    unknown_games: int
+    """The games of other models, and of unknown origin."""
+
+
 @stored("generation", key=lambda one: (one.key, one.number), since=8)
 class GenerationRecord(Stored):
     """A model of a variant or an experiment, and its origin."""
@@ -766,6 +790,7 @@ class GenerationRecord(Stored):
     state_bytes: int = 0
     left_out: StoredTotals | None = None
     """As in ``NewItem``."""
+    lag: Annotated[Lag | None, Since(10)] = None
 
 
 @stored("play_stats", key=lambda one: (one.key, one.generation), since=9)

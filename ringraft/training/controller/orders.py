@@ -38,7 +38,7 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
     train = replace(
         campaign(parts.train),
         priority=parts.train["priority"],
-        games=settings.num_games,
+        games=0 if loop.game.trainer_plays else settings.num_games,
         window=1,
         window_games=loop.window.get("window_games", 0),
         window_files=loop.window.get("window", 0),
@@ -47,4 +47,5 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
     game = game_of(tables, train.work_type, variant)
     gates_max = 2 if game is not None and game.has_state else 1
     gate, opening = msgpack.packb(parts.gate), msgpack.packb(parts.opening)
-    return EndlessOrder(play, train, gate, opening, gates_max, settings.lead_games)
+    lead_games = 0 if loop.game.trainer_plays else settings.lead_games
+    return EndlessOrder(play, train, gate, opening, gates_max, lead_games)

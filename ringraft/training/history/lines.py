@@ -31,7 +31,14 @@ REUSED_AGENTS_MIN, REUSED_MS_PER_AGENT, REUSED_MS_MAX = 100, 100, 300_000
 """From this many agents on, a verdict stands for so long. Its fit then takes well under 1 % of a core."""
 RATINGS_WAIT_S = 15.0
 """The time that a reader waits for the ratings. Their computation continues after it gives up."""
-UNTRAINED: dict[str, Any] = {"work_id": None, "parent": None, "name": None, "bytes": None, "losses": {}}
+UNTRAINED: dict[str, Any] = {
+    "work_id": None,
+    "parent": None,
+    "name": None,
+    "bytes": None,
+    "losses": {},
+    "train_stats": {},
+}
 """The details of a model that was rated or promoted here, but trained elsewhere."""
 
 

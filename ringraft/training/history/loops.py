@@ -142,6 +142,7 @@ def first_fields(config: Mapping[str, Any]) -> LoopFigures:
         "num_players": settings.num_players,
         "params": dict(settings.params or {}),
         "endless": settings.endless,
+        "trainer_plays": config.get("trainer_plays") is True,
         "games_from": settings.games_from,
         "forked_from": settings.forked_from,
         "generation": 0,
@@ -185,6 +186,8 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
     tallies = [tables.tallies[name] for name in map(campaign_id, orders) if name in tables.tallies]
     error = next((tally.error for tally in tallies if tally.error and not record.has_ended), None)
     dataset, is_training = games_of(tables, record.key), any(one.spec.new.work_type == "training" for one in live)
+    if record.order.train.trainer_plays and not record.gates:
+        is_training = True  # It waits only for a worker.
     found: LoopReport = {
         "state": "running",
         "num_players": unpacked_map(record.order.play.config).get("num_players"),

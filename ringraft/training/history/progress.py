@@ -19,6 +19,7 @@ from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.training.datasets import SEPARATOR, key_of
 from ringraft.state.training.loops import origin_of
+from ringraft.state.training.play_stats import training_stats_of
 from ringraft.state.training.results import MATCH_PREFIX, games_played, trained_model
 from ringraft.training.ratings.results import GAMES_MAX
 
@@ -76,6 +77,7 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
         "name": file["name"][-NAME_CHARS_MAX:] if isinstance(file.get("name"), str) else None,
         "bytes": file["bytes"] if type(file.get("bytes")) is int else None,
         "losses": dict(islice(losses, LOSSES_MAX)),
+        "train_stats": training_stats_of(result),
     }
     # Loops of release 0.2 counted from 0, and their trainings had no window.
     origin = origin_of(item.spec)
@@ -99,13 +101,18 @@ def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> t
     older = [model for (model,) in connection.execute(sql, (config, limit))][::-1]
     sql = "SELECT model, at_wall_ms, details FROM trained WHERE config = ? ORDER BY at_wall_ms, model LIMIT ? OFFSET ?"
     rows = connection.execute(sql, (config, limit, len(older)))
-    return [{"model": model, "at_wall_ms": at_ms, **json.loads(details)} for model, at_ms, details in rows], older
+    return [{"model": model, "at_wall_ms": at_ms, **_read(details)} for model, at_ms, details in rows], older
 
 
-def losses_of(connection: sqlite3.Connection, config: str, models: Sequence[str]) -> dict[str, dict[str, float]]:
-    """The losses of those ``models`` that a run has trained. Older versions of SQLite take at most 998."""
+def _read(details: str) -> dict[str, Any]:
+    """Release 0.5 stored no ``train_stats``."""
+    return {"train_stats": {}, **json.loads(details)}
+
+
+def details_of(connection: sqlite3.Connection, config: str, models: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """The details of those ``models`` that a run has trained. Older versions of SQLite take at most 998."""
     sql = f"SELECT model, details FROM trained WHERE config = ? AND model IN ({', '.join('?' * len(models))})"
-    return {model: json.loads(details)["losses"] for model, details in connection.execute(sql, (config, *models))}
+    return {model: _read(details) for model, details in connection.execute(sql, (config, *models))}
 
 
 def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:

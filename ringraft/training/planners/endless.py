@@ -32,6 +32,8 @@ class Endless:
         }
         if settings.simulations is not None:
             gate["simulations"] = settings.simulations
+        if loop.game.trainer_plays:
+            gate["played"] = settings.num_games  # The rating games are a share of these, which no campaign counts.
         start: dict[str, Any] = {}
         model = loop.judge.standing.best
         if "model" in settings.given:

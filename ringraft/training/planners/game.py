@@ -31,6 +31,8 @@ class Game:
     requirements: Mapping[str, Any]
     stage_requirements: Mapping[str, Mapping[str, Any]]
     experiment: str | None
+    trainer_plays: bool
+    """As in ``Description``, when the plan was started."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
@@ -49,6 +51,7 @@ class Game:
             config.get("requirements") or {},
             config.get("stage_requirements") or {},
             config.get("name"),
+            config.get("trainer_plays") is True,
         )
 
     @property

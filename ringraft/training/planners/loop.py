@@ -50,8 +50,8 @@ class Loop:
             first_simulations=game.description.option(config, "first_simulations", stage="selfplay"),
             epochs=game.description.option(config, "epochs", stage="train"),
         )
-        games_per_item = _games_per_item(settings)
-        _check(settings, games_per_item)
+        games_per_item = _games_per_item(settings, game)
+        _check(settings, game, games_per_item)
         test = MinScore(settings.threshold, game.players)
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
         return cls(
@@ -62,6 +62,10 @@ class Loop:
             games_per_item=games_per_item,
             seed=derived_seed(name, "loop") if settings.seed is None else settings.seed,
         )
+
+    @property
+    def has_selfplay(self) -> bool:
+        return not (self.settings.games_from or self.game.trainer_plays)
 
     @property
     def window(self) -> dict[str, int]:
@@ -80,16 +84,21 @@ class Loop:
         return {**self.game_fields, **judging, "planner": "gauntlet", "opponents": [], "promote": True}
 
 
-def _games_per_item(settings: LoopSettings) -> int:
+def _games_per_item(settings: LoopSettings, game: Game) -> int:
     if settings.games_per_item is not None:
         return settings.games_per_item
-    if settings.endless:
+    if settings.endless or game.trainer_plays:
         return GAMES_PER_ITEM
     return max(GAMES_PER_ITEM, -(-settings.num_games // PLAY_ITEMS))
 
 
-def _check(settings: LoopSettings, games_per_item: int) -> None:
-    """Raise ArgumentError if settings contradict each other."""
+def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:
+    """Raise ArgumentError if settings contradict each other, or the game."""
+    if game.trainer_plays and settings.games_from:
+        raise ArgumentError(
+            f"/games_from: is {settings.games_from}, but the trainer of {game.board_type} plays its own games; "
+            "leave it out"
+        )
     games = settings.num_games
     if 0 < settings.lead_games < games:
         raise ArgumentError(
@@ -97,7 +106,8 @@ def _check(settings: LoopSettings, games_per_item: int) -> None:
             f"give at least {games}, or 0 for no limit"
         )
     # A training is added in the same step as a generation's games.
-    most = 0 if settings.endless else max(games + games_per_item, settings.final_games)
+    played = 0 if game.trainer_plays else games + games_per_item
+    most = 0 if settings.endless else max(played, settings.final_games)
     check_step(1, max(most, settings.judge_games), games_per_item)
 
 

@@ -76,16 +76,21 @@ async def training(cluster: Cluster, item: Item) -> Resolved:
     """Default ``files`` to the newest games and ``model`` to the best model.
 
     An item that lists ``files`` gets a default model only if the game's items take the best one. So does an item
-    with a window, whose files the worker provides. The dataset's totals are added.
+    with a window, whose files the worker provides. The dataset's totals are added. A loop's training has neither
+    files nor a window if its trainer plays its own games.
     """
     config, window = item["config"], (item.get("game_dataset") or {}).get("window")
+    if (item.get("origin") or {}).get("loop") and item.get("game"):
+        config = {"files": None, **config}
     if ("files" not in config and not window) or ("model" not in config and catalog.of_item(item).items_take_best):
         known = await _models(cluster, item)
         config = {"files": known.get("files"), "model": known.get("model"), **config}
     if window:
         config = {**config, "files": None}
     elif not config["files"]:
-        raise ArgumentError(NO_GAMES.format(_key_of(item)))
+        if not (await _described(cluster, catalog.of_item(item), config)).get("trainer_plays"):
+            raise ArgumentError(NO_GAMES.format(_key_of(item)))
+        config = {**config, "files": None}
     elif item.get("game"):
         window = (await _get(cluster, f"/datasets/{_key_of(item)}")).get("window")
     return Resolved(_without_null({**config, **{name: (window or {}).get(name) for name in TOTALS}}))

@@ -50,6 +50,7 @@ import {
  * @property {number | null} error
  * @property {number} games
  * @property {Record<string, number>} losses
+ * @property {import("../curves.js").Values} [train_stats]
  * @property {import("../curves.js").Stats | null} stats
  * @property {Record<string, unknown>} settings
  * @property {import("../curves.js").Change[]} changes
@@ -148,7 +149,7 @@ function noGamesCard() {
 }
 
 /** @param {Details} details */
-function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, losses }) {
+function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, losses, train_stats: trained = {} }) {
   const rating = elo === null ? NONE : [count(elo), muted(` ± ${count(error)}`)];
   const played = `mean of ${plural(stats?.games, "game")}`;
   return card(
@@ -158,6 +159,11 @@ function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, 
       ["Elo", rating, isProvisional ? "provisional" : plural(games, "match game")],
       ...Object.entries(stats?.means ?? {}).map(([name, mean]) => [words(name), number(mean), played]),
       ...Object.entries(losses).map(([name, loss]) => [words(name), number(loss)]),
+      ...Object.entries(trained).map(([name, value]) => [
+        words(name),
+        typeof value === "number" ? number(value) : value,
+        "training",
+      ]),
     ),
   );
 }

@@ -185,7 +185,8 @@ function loop(report) {
   );
   const link = (number) => h("a", { href: generationHref(configOf(report), number) }, number);
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
-  const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Gate", end: "Final match" };
+  const first = report.trainer_plays ? "Training" : "Self-play";
+  const steps = { play: first, train: first, judge: "Training", promote: "Gate", end: "Final match" };
   return [
     card(
       null,
@@ -232,7 +233,7 @@ function loop(report) {
             ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
             hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
             hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],
-            ["Self-play games", (one) => count(one.games), "number wide"],
+            !report.trainer_plays && ["Self-play games", (one) => count(one.games), "number wide"],
           ],
           history.toReversed(),
           (one) => one.generation,

@@ -26,7 +26,7 @@ from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.campaigns import class_of
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
-from ringraft.state.training.loops import LOOPS_SINCE
+from ringraft.state.training.loops import LOOPS_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.match_counts import (
     COUNTS,
     MATCH_DETAILS_SINCE,
@@ -147,7 +147,8 @@ def order_fault(tables: TrainingTables, order: CampaignOrder) -> Rejected | None
     within("/timeout_s", order.timeout_ms, 1, UNITS_MAX)
     within("/target", order.target, 1, UNITS_MAX)
     within("/item_units", order.item_units, 1, tables.limits.campaign_units_max)
-    within("/training/min_games", order.games, 1, UNITS_MAX)
+    games_min = 0 if order.loop and tables.version >= TRAINER_PLAYS_SINCE else 1
+    within("/training/min_games", order.games, games_min, UNITS_MAX)
     within("/training/cooldown_s", order.cooldown_ms, 0, UNITS_MAX)
     within("/training/window", order.window, 1 if order.is_training else 0, WINDOW_MAX)
     within("/training/window_games", order.window_games, 0, UNITS_MAX)

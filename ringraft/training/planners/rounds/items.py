@@ -51,7 +51,7 @@ class Items:
             "seed": derived_seed(self.loop.seed, "train", progress.generation, *progress.retrained, bits=53),
         }
         item = self._with_best(self.training_id, "training", fields)
-        if progress.files is None:
+        if progress.files is None and not self.loop.game.trainer_plays:
             item["game_dataset"] = {**item.get("game_dataset", {}), **self.loop.window}
         return _with_origin([item], self._number, Purpose.TRAIN)
 

@@ -73,7 +73,7 @@ class Turn:
         self._progress = progress
         self._carried = carried
         self._items = Items(name, loop, progress)
-        self._plays = not loop.settings.games_from
+        self._plays = loop.has_selfplay
         self._has_games = progress.step in (AFTER_TRAINING, AFTER_GATE)
         """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
         self._has_begun = progress.step != END
@@ -258,7 +258,7 @@ class Turn:
             progress.ahead += games_ahead
         if training.window is not None:
             progress.window_files = training.window["files"]
-        if wants_more_games(training.reported) and not self._plays:
+        if wants_more_games(training.reported) and self._settings.games_from:
             return self._wait_for_others_games(work_id, training)
         progress.waited = None
         if wants_more_games(training.reported):
