@@ -12,7 +12,7 @@ from tests.integration.cluster import ROOT, Cluster, clean_environment
 from tests.waiting import HANG_S, eventually
 
 PROGRAMS = code("docs/reference/python.md", "python")
-EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "2 2000 False", "at work on cat.png"]
+EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "at work on cat.png"]
 """The expected output of the programs that exit by themselves."""
 TRAINING = next(program for program in PROGRAMS if "Loops" in program)
 TINY = "generations=1, num_games=4, judge_games=2, final_games=2, simulations=4, first_simulations=4, epochs=1"
