@@ -57,6 +57,7 @@ from ringraft.api.training import (
     generation_details,
     generations,
     loops,
+    matrix,
     models,
     older_games,
     plans,
@@ -140,6 +141,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *pools.routes(),
         *progress.routes(),
         *experiments.routes(),
+        *matrix.routes(),
         *release.routes(),
         *dashboard.routes(),
     ]

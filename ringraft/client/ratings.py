@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
-    from ringraft.responses import generations, parts, ratings, result_exclusions, training
+    from ringraft.responses import generations, matrix, parts, ratings, result_exclusions, training
 
 
 class Ratings(Subject):
@@ -55,6 +55,12 @@ class Ratings(Subject):
     ) -> generations.GenerationsCompared:
         """The Elo of one generation, ``second``, over another, with its interval. Each is ``GAME[:NAME]@N``."""
         return await self._get("/training/difference", first=first, second=second, config=config)
+
+    async def matrix(
+        self, config: str, *, first: int | None = None, last: int | None = None, size: int | None = None
+    ) -> matrix.Matrix:
+        """The head-to-head results of a run's generations from ``first`` to ``last``, in at most ``size`` rows."""
+        return await self._get("/training/matrix", config=config, first=first, last=last, size=size)
 
     async def match(
         self, config: str, names: Sequence[str], *, num_games: int | None = None, key: str | None = None

@@ -79,6 +79,10 @@ async def test_a_long_run_shows_its_statistics_and_the_games_of_its_oldest_gener
         state_bytes = sum(map(len, machine.snapshot()))
         print(f"the state has {state_bytes / 1e6:.0f} MB")
         assert state_bytes < 10_000 * GENERATIONS
+        begun_cpu_s = time.process_time()
+        matrix = await ok(api.get(f"/training/matrix?config={CONFIG}&size=20"))
+        print(f"the matrix has {len(json.dumps(matrix))} bytes, for {time.process_time() - begun_cpu_s:.2f} s of CPU")
+        assert matrix["sides"][14]["last"] == GENERATIONS
         pages = {"campaigns": ".page", f"training/{CONFIG}": ".stat canvas", f"generation/{CONFIG}/2": ".board .stone"}
         for path, drawn in pages.items():
             for _ in range(3):

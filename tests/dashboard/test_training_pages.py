@@ -127,3 +127,21 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
     cleared = json.dumps({"id": check, "state": "done", "decision": "not_better", "passed": False})
     shown = await page.evaluate(f"import('/web/plans.js').then(module => module.planBadge({cleared}))")
     assert (shown["children"], shown["props"]["class"]) == (["No collapse"], "badge green")
+
+
+async def test_the_matrix_groups_a_long_run_and_opens_a_group(run, page, tmp_path):
+    models = [f"{number:064x}" for number in range(1, 23)]
+    for number, model in enumerate(models):
+        await finish(run.api, {"work_type": "training", "config": HEX}, result={"model": model})
+        for distance, wins in ((1, 30), (3, 22), (6, 4)):
+            opponent = models[number - distance] if distance <= number else "random"
+            await run.post("/elo/result", **HEX, candidate=model, opponent=opponent, wins=wins, losses=40 - wins)
+    await page.go("#/training/hex5_2p")
+    await page.shows("#matrix", "21–22")
+    async for _ in each_look(page, tmp_path / "matrix"):
+        assert len(await boxes(page, "#matrix tbody tr")) == 11
+    await page.click("#matrix tbody tr:last-child a")
+    await page.until("document.querySelectorAll('#matrix tbody tr').length === 2")
+    assert [cell.split() for cell in await page.column("#matrix tbody td")] == [[], ["25%", "40"], ["75%", "40"], []]
+    await page.go("#/training/hex5_2p?first=99")
+    await page.shows("#matrix", "No results")

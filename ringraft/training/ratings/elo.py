@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, expected_score
+from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, Tally, expected_score
 
 BASE: Final = 1500.0
 """The mean rating of a group of agents that no game links to an anchor."""
@@ -58,6 +58,16 @@ class Match(NamedTuple):
         return expected_score(max(-ELO_SHOWN_MAX, min(ELO_SHOWN_MAX, lead_elo + self.handicap_elo)))
 
 
+class Pairing(NamedTuple):
+    """An agent's games with one opponent, as they were played. Two agents can have several pairings."""
+
+    agent: str
+    opponent: str
+    tally: Tally
+    players: int
+    """The agent had one of this many seats, and the opponent all others. It is 2 for places in a game among several."""
+
+
 class Ratings:
     """The ratings of one game, strongest first, and the differences between them."""
 
@@ -70,6 +80,7 @@ class Ratings:
         matches_of: Callable[[str], list[Match]] = lambda agent: [],
         void_elo: Mapping[str, float] | None = None,
         uneven_score: float | None = None,
+        pairings: Callable[[], Iterable[Pairing]] = tuple,
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link.
 
@@ -82,6 +93,8 @@ class Ratings:
         self.first_seen = first_seen or {}
         """The wall-clock time of each agent's first rated result, oldest first."""
         self.matches_of = matches_of
+        self.pairings = pairings
+        """Lists the head-to-head results that count, including those of gates."""
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 

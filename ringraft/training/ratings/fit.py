@@ -94,7 +94,7 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     def matches_of(agent: str) -> list[Match]:
         return contests.matches_of(scale.place[agent], agents)
 
-    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score)
+    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score, pool.copy_pairings())
 
 
 class _Table(NamedTuple):

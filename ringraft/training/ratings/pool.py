@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import combinations
 from typing import Final, NamedTuple
 
 from ringraft.state.training.match_counts import Shared, sum_shared
+from ringraft.training.ratings.elo import Pairing
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
 
@@ -85,6 +87,8 @@ class Pool:
         self._void: Counter[tuple[tuple[str, ...], bool]] = Counter()
         """By the agents and the purpose. Agents whose games were all void have no number."""
         self._places: dict[tuple[str, ...], list[float]] = {}
+        self._ranked: dict[tuple[str, str], Tally] = {}
+        """For two agents in games among several: how often the first finished ahead, level and behind."""
         self.against_itself = Tally()
         """The sum of all matches that an agent played against itself."""
         self.add(results)
@@ -172,6 +176,11 @@ class Pool:
             won = self._places.setdefault(left, [0.0] * len(left))
             for seat in winners:
                 won[seat] += times / len(winners)
+        for pair in combinations(sorted(points), 2):
+            first, second = (points[agent] for agent in pair)
+            if max(first, second) > places[-1] or len(places) == 1:
+                tally = Tally(times * (first > second), times * (first == second), times * (first < second))
+                self._ranked[pair] = self._ranked.get(pair, Tally()) + tally
 
     def counts(self, agent: str) -> tuple[int, int, int]:
         """Return an agent's wins, draws and losses."""
@@ -192,6 +201,24 @@ class Pool:
             yield Contest(sides, (won, lost), is_gate, self.players - 1, dispersion, void_share)
         for agents, points in self._places.items():
             yield Contest(agents, tuple(points))
+
+    def copy_pairings(self) -> Callable[[], Iterator[Pairing]]:
+        """Return a function that lists the head-to-head results so far. It may run while more results are added."""
+        names, keys, tallies = self._names[:], array("q", self._matches), self._tallies[:]
+        shared, void, ranked, players = dict(self._shared), self._void.copy(), dict(self._ranked), self.players
+
+        def pairings() -> Iterator[Pairing]:
+            for row, key in enumerate(keys):
+                first, second = divmod(key // 2, AGENTS_MAX)
+                sides = names[first], names[second]
+                *counts, equal_pairs = tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
+                wins, draws, losses, pairs = map(int, counts)
+                tally = Tally(wins, draws, losses, pairs, equal_pairs, shared.get(row, ()), void[sides, bool(key % 2)])
+                yield Pairing(*sides, tally, players)
+            for (agent, opponent), tally in ranked.items():
+                yield Pairing(agent, opponent, tally, players=2)
+
+        return pairings
 
     def _contest(self, tally: Tally) -> tuple[float, float, float]:
         """Return the points of both sides, and the dispersion."""

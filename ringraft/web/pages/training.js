@@ -8,6 +8,7 @@ import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { comparisonCards } from "../experiments.js";
 import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
+import { loadMatrix, matrixCard } from "../matrix.js";
 import { metricPlots } from "../metrics.js";
 import {
   generationsOf,
@@ -86,11 +87,12 @@ export async function load({ path, params }) {
   const config = path[1] ?? (lines > 1 ? variant : listed[0]);
   const plans = allPlans.filter((plan) => plan.config === config && !isMatch(plan));
   const newestGauntlets = plans.filter((plan) => plan.kind === "gauntlet").slice(0, GAUNTLETS_SHOWN);
-  const [progress, dataset, branches, problems, ...gauntlets] = await Promise.all([
+  const [progress, dataset, branches, problems, matrix, ...gauntlets] = await Promise.all([
     get("training/progress", { config, span_s: SPANS_S[spanOf(params)] }),
     optional(get(`datasets/${encodeURIComponent(config)}`, { consistency: "stale" })),
     optional(get(`models/${encodeURIComponent(config)}`, { consistency: "stale" })),
     loadProblems(config),
+    loadMatrix(config, params),
     ...newestGauntlets.map((plan) => optional(loadGauntlet(plan.id))),
   ]);
   const newest = progress.models.findLast((model) => model.work_id !== null);
@@ -98,7 +100,7 @@ export async function load({ path, params }) {
     newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
   const own = campaigns.items.filter((one) => !one.loop && keyOf(one) === config);
   const runs = { plans, gauntlets: gauntlets.filter(Boolean), campaigns: own };
-  return { configs, allRuns, comparison, progress, dataset, branches, problems, newest, metrics, ...runs };
+  return { configs, allRuns, comparison, progress, dataset, branches, problems, matrix, newest, metrics, ...runs };
 }
 
 export function view(loaded, { path, params }) {
@@ -162,6 +164,7 @@ export function view(loaded, { path, params }) {
       models.length > 0 && verdictLine(verdict),
       eloChart(progress, { size: "tall", withBaselines: true, marks }) ?? empty(verdict.headline, verdict.detail),
     ),
+    matrixCard(loaded.matrix, params),
     stats.length > 0 && h("div.grid.auto", stats),
     h(
       "div.grid.auto",

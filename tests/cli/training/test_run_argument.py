@@ -176,3 +176,23 @@ async def test_generations_are_compared_in_numbers_and_missing_records_are_expla
         assert float(second["ELO"]) - float(first["ELO"]) == pytest.approx(float(second["LEAD"]), abs=1)
         assert float(first["ERROR"]) > 0 and first["PROVISIONAL"] == "false"
         assert "no game records are kept" in await shell.output(f"model games hex5:a@1 --to {tmp_path}")
+
+
+async def test_the_matrix_is_a_grid_and_in_csv_a_line_for_each_cell(run_at):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        shell = Shell(run_at, node)
+        for model in (A, B, C):
+            await generation(api, "a", model)
+        assert "no results" in await shell.output("elo matrix hex5:a")
+        for candidate, opponent in ((B, A), (C, B), (C, "random")):
+            await games(api, candidate, opponent, 3, 1)
+        assert [line.split() for line in (await shell.output("elo matrix hex5:a")).splitlines()] == [
+            ["GEN", "1", "2", "3", "random"],
+            ["1", "-", "25%/4", "-", "-"],
+            ["2", "75%/4", "-", "25%/4", "-"],
+            ["3", "-", "75%/4", "-", "75%/4"],
+        ]
+        first, *_, last = csv.DictReader((await shell.output("elo matrix hex5:a --size 2 -o csv")).splitlines())
+        assert (first["FIRST"], first["LAST"], first["SCORE"], last["OPPONENT AGENT"]) == ("1", "2", "0.75", "random")
+        assert len((await shell.json("elo matrix hex5:a --first 2 --last 3"))["cells"]) == 3
+        assert "hex5_2p:a" in await shell.error("elo matrix hex5:b")
