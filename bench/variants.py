@@ -19,6 +19,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -102,7 +103,9 @@ async def train(cluster: Nodes, client: Client, generations: int) -> list[RunSum
         await asyncio.sleep(POLL_S)
 
 
-async def compare(client: Client, variant: str, directory: Path, games: int) -> list[Comparison]:
+async def compare(
+    client: Client, variant: str, directory: Path, games: int, play: Callable[..., Estimate] = play_outside
+) -> list[Comparison]:
     progress = await client.get("/training/progress", params={"config": variant})
     first = progress["models"][0]
     [best] = [model for model in progress["models"] if model["model"] == progress["best"]]
@@ -122,7 +125,7 @@ async def compare(client: Client, variant: str, directory: Path, games: int) -> 
         ]
     comparisons = []
     for seed, (pair, candidate, opponent, inside) in enumerate(pairs):
-        outside = await asyncio.to_thread(play_outside, variant, candidate, opponent, games, seed)
+        outside = await asyncio.to_thread(play, variant, candidate, opponent, games, seed)
         comparisons.append(Comparison(variant, progress["verdict"]["answer"], pair, inside, outside))
     return comparisons
 
@@ -145,6 +148,14 @@ async def measure(directory: Path, options: argparse.Namespace) -> list[Comparis
         return comparisons
 
 
+def print_comparisons(comparisons: list[Comparison]) -> None:
+    print(f"{'variant':17} {'verdict':13} {'generation':14} {'ringraft':11}  {'outside':11}      z")
+    for row in comparisons:
+        print(f"{row.variant:17} {row.verdict:13} {row.pair:14} {row.inside}  {row.outside}  {row.z:+5.1f}")
+    agreeing = sum(abs(row.z) <= Z_95 for row in comparisons)
+    print(f"{agreeing} of {len(comparisons)} agree within their 95% intervals")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--game", default="discs", help="or one of its boards or variants")
@@ -162,11 +173,7 @@ def main() -> None:
         print(json.dumps({"machine": machine_line(), **vars(options), "comparisons": rows}))
         return
     print(machine_line())
-    print(f"{'variant':17} {'verdict':13} {'generation':14} {'ringraft':11}  {'outside':11}      z")
-    for row in comparisons:
-        print(f"{row.variant:17} {row.verdict:13} {row.pair:14} {row.inside}  {row.outside}  {row.z:+5.1f}")
-    agreeing = sum(abs(row.z) <= Z_95 for row in comparisons)
-    print(f"{agreeing} of {len(comparisons)} agree within their 95% intervals")
+    print_comparisons(comparisons)
 
 
 if __name__ == "__main__":
