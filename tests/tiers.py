@@ -52,7 +52,8 @@ TIERS = {
         "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
-        "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_trainer_plays.py",
+        "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
+        "games/test_opponent.py", "api/training/test_trainer_plays.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",

@@ -3,6 +3,7 @@
     python -m bench.fleet                           50 real workers with 8 slots and items of 30 s, for 200 s
     python -m bench.fleet --duration-s 600 --fault kill-leader
     python -m bench.fleet --duration-s 600 --tuning-s 40 --hang-percent 1
+    python -m bench.fleet --duration-s 600 --league
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
     python -m bench.fleet --workers 2 --light 998 --item-s 300 --ramp-s 240
 
@@ -81,6 +82,7 @@ class Run:
             prints=options.prints,
             tuning_s=options.tuning_s,
             hang_percent=options.hang_percent,
+            has_league=options.league,
         )
         await cluster.wait_leader()
         await run_command("game", "add", str(folder), *cluster.flags())
@@ -98,11 +100,13 @@ class Run:
         await self._inject()
         await self._wait("second half", began_s + options.duration_s - time.time(), meter)
         figures = self._figures(meter, began_s, loopback_bytes() - sent_bytes)
-        use = (await self._client.get("/loop/status", params={"id": loop})).get("use") or {}
+        status = await self._client.get("/loop/status", params={"id": loop})
+        use = status.get("use") or {}
         return figures | {
             "terms_while_starting": term - first_term,
             "new_terms": await self._term() - term,
             "election_timeout": (await self._client.get("/raft/status"))["election_timeout"],
+            "league_members": len(status.get("league") or ()),
             "used_games": use.get("used_games", 0),
             "unused_games": use.get("unused_games", 0),
             "problems": [f"{one['kind']}: {one['cause']}" for one in (await self._client.problems())["items"]],
@@ -288,6 +292,7 @@ def parse_options() -> argparse.Namespace:
         help="light workers join the running loop over this time; one core cannot start a thousand at once",
     )
     parser.add_argument("--model-kb", type=int, default=20, help="the size of a model")
+    parser.add_argument("--league", action="store_true", help="self-play gets an opponent from the default league")
     parser.add_argument("--prints", action="store_true", help="the programs print a line each second")
     parser.add_argument(
         "--tuning-s", type=float, default=0, help="a real worker's programs take this much longer until one has ended"
@@ -339,6 +344,8 @@ def show(found: dict[str, Any], options: argparse.Namespace) -> None:
         "for each item": f"{found['requests_per_item']} requests, {found['kb_per_item']} kB; --json has the routes",
         "refused requests": found["refused_requests"],
     }
+    if options.league:
+        rows["league"] = f"{found['league_members']} members at the end, with the best model"
     for name, value in rows.items():
         print(f"{name:25}{value}")
 

@@ -56,7 +56,15 @@ ARGUMENTS: Final = {
 
 
 def write(
-    directory: Path, journal: Path, *, item_s: float, model_bytes: int, prints: bool, tuning_s: float, hang_percent: int
+    directory: Path,
+    journal: Path,
+    *,
+    item_s: float,
+    model_bytes: int,
+    prints: bool,
+    tuning_s: float,
+    hang_percent: int,
+    has_league: bool = False,
 ) -> None:
     """Create the game's directory. A candidate wins three games of four, and half of those against itself."""
     directory.mkdir()
@@ -72,6 +80,8 @@ def write(
     }
     environment = {"LC_ALL": "C"} | {name: str(value) for name, value in variables.items()}
     stages = {stage: {"command": ["bash", "stage.sh", stage, *words]} for stage, words in ARGUMENTS.items()}
+    if has_league:
+        stages["selfplay"]["command"].append("{opponent}")
     (directory / "game.yaml").write_text(json.dumps({"name": NAME, "env": environment, **stages}))
 
 

@@ -268,6 +268,9 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
     for loop in list(tables.loops.values()):
         if loop.state not in (DONE, CANCELLED):
             yield _possible(_named_in(loop.order.opening if loop.order is not None else loop.step_config))
+            pool = tables.leagues.get(loop.loop_id)
+            agents = (member.agent for member in pool.league.members) if pool is not None else ()
+            yield Reference(MODEL, f"an opponent in the league of {loop.key}", _hashes(agents))
     for schedule in list(tables.schedules.values()):
         yield _possible(_named_in(schedule.order.item.config))
 

@@ -152,8 +152,15 @@ _OWN_FIELDS: Final = {
 }
 STAGES: Final = {work_type: Object(GAME_FIELDS | fields) for work_type, fields in _OWN_FIELDS.items()}
 """The config of a stage's items, by work type."""
+OPPONENT_TYPES: Final = ("selfplay", "training")
+"""The work types that can get an opponent from a league."""
+_OPPONENT: Final = Field(ANY_AGENT, "the agent for {opponent}, if the stage has that; `model` when left out")
+REGISTERED_STAGES: Final = STAGES | {
+    work_type: Object({**STAGES[work_type].fields, "opponent": _OPPONENT}) for work_type in OPPONENT_TYPES
+}
+"""The same for a game from a game.yaml."""
 INPUTS: Final = {
-    "selfplay": ("model",), "training": ("model", "files"), "evaluation": ("candidate", "opponent"),
-    "tournament": ("seats",), "cmaes": (),
+    "selfplay": ("model", "opponent"), "training": ("model", "opponent", "files"),
+    "evaluation": ("candidate", "opponent"), "tournament": ("seats",), "cmaes": (),
 }  # fmt: skip
 """The config fields that name input files, by work type."""

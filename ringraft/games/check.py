@@ -309,6 +309,8 @@ class _Trial:
                 self._check_seed(more, {"model": model})
             if more and (kept := sorted({"model", "state"} & stages["train"].placeholders)):
                 self._train(f"train from a {kept[0]}", {"files": files + more, "model": model})
+        if model and self._report.ok:
+            self._league(model, files)
         if "match" in stages:
             self._matches(model or agents[-1])
             if self._report.ok:
@@ -362,6 +364,21 @@ class _Trial:
             self._report.warnings.append(
                 "selfplay wrote identical files with two seeds, so a loop would repeat its games; seed it with {seed}"
             )
+
+    def _league(self, model: str, files: list[str]) -> None:
+        """Give a fixed agent to each stage that has ``{opponent}``. Only some leagues have one, so a failure warns."""
+        agent = self._game.agents[0]
+        for stage_name in self._game.opponent_stages:
+            name, config = f"{stage_name} against {agent}", {"model": model, "opponent": agent}
+            if stage_name == "selfplay":
+                result = self._run(name, "selfplay", config)
+            else:
+                result = self._train(name, config | ({"files": files} if files else {}))
+            if result is None:
+                step = self._report.steps.pop()
+                self._report.warnings.append(
+                    f"{step.name} failed, so its league can have no fixed agent: {step.detail}"
+                )
 
     def _first_model(self, files: list[str]) -> str | None:
         """Train until there is a model, and add the games that this takes to ``files``."""

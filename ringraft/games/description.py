@@ -77,6 +77,8 @@ class Description:
     """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
     trainer_plays: bool = False
     """Whether the game has no self-play, because its trainer plays its own games."""
+    opponent_types: tuple[str, ...] = ()
+    """The work types whose stages take an opponent from a loop's league."""
     loop_defaults: Params = field(default_factory=dict)
     """The fields that a new loop gets if its request omits them."""
     item_fields: Params = field(default_factory=dict)

@@ -6,7 +6,7 @@ derived from that. The help imports this module, so it must not import the state
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
@@ -14,6 +14,7 @@ from ringraft.base.schema import (
     ID,
     INTEGER_MAX,
     Anything,
+    Array,
     Boolean,
     Checker,
     Choice,
@@ -22,6 +23,7 @@ from ringraft.base.schema import (
     Map,
     Nullable,
     Number,
+    String,
 )
 from ringraft.games.arguments import (
     CONTENT,
@@ -37,6 +39,7 @@ from ringraft.games.arguments import (
     RATING_SHARE,
     SIMULATIONS_MAX,
     TRAINING,
+    TRAINING_NAME,
 )
 from ringraft.games.loop_traits import (
     GameDefault,
@@ -58,6 +61,12 @@ COUNT_MAX: Final = 1 << 40
 """Both are limits of the state machine too."""
 WINDOWS: Final = ("window", "window_games")
 """The two measures of a window. Giving one removes the other."""
+LEAGUE_SIZE_MAX: Final = 32
+NAMED_MEMBERS_MAX: Final = 16
+"""With the earlier models, they are few enough for rating games to measure each."""
+MEMBER: Final = String(
+    256, 1, f"^{TRAINING_NAME}(?:@[0-9]{{1,9}})?$", "a fixed agent, a run as GAME:NAME, or a model as GAME[:NAME]@N"
+)
 
 WINDOW: Final = 60
 PLAY_SIMULATIONS: Final = 50
@@ -307,6 +316,38 @@ class LoopSettings:
         since=0,
         summary=Summary("false promotes every model that can play", "true"),
     )
+    league_share: float = setting(
+        Field(
+            Number(0, 1),
+            "The share of items whose `{opponent}` is from the pool. The others get the best model. "
+            "Default: {default}.",
+        ),
+        default=0.5,
+        traits=LEARNING,
+        unused_in=(),
+        affects=(Stage.SELFPLAY,),
+        since=10,
+    )
+    league_size: int = setting(
+        Field(Integer(0, LEAGUE_SIZE_MAX), "The most earlier best models in the pool. Default: {default}."),
+        default=8,
+        traits=LEARNING,
+        unused_in=(),
+        affects=(Stage.SELFPLAY,),
+        since=10,
+    )
+    league: Sequence[str] | None = setting(
+        Field(
+            Array(MEMBER, NAMED_MEMBERS_MAX),
+            "Further members of the pool: fixed agents, single models, and runs, whose best model is followed.",
+            refers=True,
+        ),
+        default=None,
+        traits=LEARNING,
+        unused_in=(),
+        affects=(Stage.SELFPLAY,),
+        since=10,
+    )
     on_collapse: Literal["warn", "pause", "rollback"] = setting(
         Field(
             Choice(("warn", "pause", "rollback")),
@@ -374,6 +415,11 @@ class LoopSettings:
         if trainer_plays:
             return kind, LoopKind.TRAINER_PLAYS
         return (kind, LoopKind.WITHOUT_SELFPLAY) if self.games_from else (kind,)
+
+    @property
+    def league_names(self) -> list[str]:
+        """The names of the league's settings that were given."""
+        return [name for name in self.given if name.startswith("league")]
 
     def value_of(self, name: str) -> Any:
         return getattr(self, SETTINGS[name].attribute)

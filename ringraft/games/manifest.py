@@ -32,7 +32,7 @@ from ringraft.games import command as commands
 from ringraft.games import document
 from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
-from ringraft.games.loop_settings import SETTINGS, fields_where
+from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
@@ -50,6 +50,8 @@ AGENT_CHARS_MAX: Final = 80
 BOARDS_MAX: Final = 32
 BOARD_CHARS_MAX: Final = ID_CHARS_MAX - len("_2p")
 """Maximum length of ``GAME.BOARD``, so that the name of each of its variants is an id."""
+RELEASE_6_VERSION: Final = 10
+"""The command version of release 0.6."""
 FAULTS_MAX: Final = 50
 """Maximum number of validation errors that are reported together."""
 
@@ -61,12 +63,15 @@ TOTALS: Final = ("total_games", "total_rows")
 PATTERNS_MAX: Final = 64
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
-    "selfplay": ("model", "num_games", *_EVERYWHERE),
-    "train": ("model", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
+    "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE),
+    "train": ("model", "opponent", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
     "match": ("candidate", "opponent", "agents", "num_games", "first_game", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
 }
 """The stages, and the placeholders that each has besides ``params.NAME``."""
+LEAGUE_STAGES: Final = ("selfplay", "train")
+"""The stages whose ``{opponent}`` comes from a loop's league."""
+NO_OPPONENT: Final = f"add {{opponent}} to the command of selfplay or train in {FILE_NAME}, or 'opponent: true' if warm"
 LISTS: Final = ("files", "agents")
 """Placeholders that become several arguments."""
 PER_ITEM: Final = ("seed", "first_game", "out", *WINDOW, *TOTALS, "weights")
@@ -108,15 +113,18 @@ STAGE_FIELDS: Final = {
     "warm": Field(Boolean(), "With true, the command keeps running between items."),
 }
 """The fields of every stage."""
+_OPPONENT: Final = Field(Boolean(), "With true, a warm command's line has an `opponent` from the loop's league.")
 OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     "selfplay": {
+        "opponent": _OPPONENT,
         "data": Field(
             Array(String(256, 1), PATTERNS_MAX, 1),
             "The files that go to trainings, as one or more patterns in the syntax of `.gitignore`. "
             "An item fails if none matches. Default: all files.",
             fix='write a pattern in quotes such as "**/*.npz", or a list of them',
-        )
+        ),
     },
+    "train": {"opponent": _OPPONENT},
     "tune": {
         "weights": Field(
             Array(Number(-sys.float_info.max, sys.float_info.max), VALUES_MAX, 1),
@@ -125,7 +133,7 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
         )
     },
 }
-"""The fields that only one stage has."""
+"""The fields that only some stages have."""
 _LOOP: Final = Object(
     fields_where(lambda setting: setting.traits.game_default is GameDefault.UNDER_LOOP),
     refused={
@@ -289,6 +297,18 @@ class Manifest:
         return any("first_game" in commands.placeholders(argument) for argument in command)
 
     @property
+    def opponent_stages(self) -> tuple[str, ...]:
+        """The stages that take an opponent from a loop's league."""
+        stages = (name for name in LEAGUE_STAGES if name in self.stages)
+        return tuple(name for name in stages if "opponent" in self.stages[name].placeholders)
+
+    @property
+    def needs_release_6(self) -> bool:
+        """Whether it has a league, or a default for a setting that workers of release 0.5 refuse."""
+        has_new_setting = any(SETTINGS[name].since >= RELEASE_6_VERSION for name in self.loop or ())
+        return has_new_setting or bool(self.opponent_stages)
+
+    @property
     def has_state(self) -> bool:
         """Whether each training leaves a directory to the next."""
         return "train" in self.stages and "state" in self.stages["train"].placeholders
@@ -369,7 +389,10 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
     placeholders = {each for argument in command for each in commands.placeholders(argument)}
     if fields.get("warm"):
         # A state makes trainings wait for each other, so a warm command too must ask for it.
-        placeholders |= {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
+        offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
+        if name in LEAGUE_STAGES and not fields.get("opponent"):
+            offered.remove("opponent")
+        placeholders |= offered
     needs = {key: need for key, need in fields.get("requirements", {}).items() if key != "labels" or need}
     return Stage(
         command=command,
@@ -440,6 +463,7 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if isinstance(lead_games, int) and isinstance(games, int) and 0 < lead_games < games:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     yield from _board_faults(game)
+    yield from _league_faults(game)
     params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
     patterns = _map_at(game, "selfplay").get("data")
     for pattern in patterns if isinstance(patterns, list) else ():
@@ -483,6 +507,23 @@ def _board_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
                 )
 
 
+def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    stages = {name: _map_at(game, name) for name in LEAGUE_STAGES}
+    for name, stage in stages.items():
+        if "opponent" in stage and not (stage["opponent"] is True and stage.get("warm") is True):
+            yield f"{name}.opponent", "is only for 'warm: true', and only as true; else write {opponent} in the command"
+    if not any("opponent" in stage or _names_opponent(stage) for stage in stages.values()):
+        for name in LoopSettings.of(_map_at(game, "loop")).league_names:
+            yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
+
+
+def _names_opponent(stage: Mapping[str, Any]) -> bool:
+    try:
+        return any("opponent" in commands.placeholders(argument) for argument in _command(stage.get("command", "true")))
+    except ValueError:
+        return True  # The command has a fault of its own.
+
+
 def _pattern_fault(pattern: str) -> str | None:
     if "{" in pattern:
         return "has a brace, but patterns have neither placeholders nor alternatives"
@@ -519,6 +560,9 @@ def _command_faults(stage: str, fields: Mapping[str, Any], params: Collection[st
             elif name in PER_ITEM and fields.get("warm") is True:
                 fix = f'a warm command reads "{name}" from the JSON line on its standard input'
                 yield f"{{{name}}} differs for each item, so it cannot be an argument; {fix}"
+            elif name == "opponent" and stage in LEAGUE_STAGES and fields.get("warm") is True:
+                fix = """write 'opponent: true' beside 'warm: true', and read "opponent" from the JSON line"""
+                yield f"{{opponent}} differs for each item, so it cannot be an argument; {fix}"
             elif name in LISTS and argument != f"{{{name}}}":
                 fix = "write it as a separate argument"
                 yield f"{{{name}}} expands to several arguments, so it cannot be part of {shown(argument)}; {fix}"

@@ -205,6 +205,16 @@ class _Item:
     def model(self) -> str:
         return self.file(self.config["model"]) if "model" in self.config else ""
 
+    def players_of_league(self) -> dict[str, str]:
+        """``{model}``, and ``{opponent}`` if the stage has it. An item that names no opponent plays its own model."""
+        model = self.model()
+        if "opponent" not in self.stage.placeholders:
+            return {"model": model}
+        return {
+            "model": model,
+            "opponent": self.player(self.config["opponent"]) if "opponent" in self.config else model,
+        }
+
     def player(self, name: str) -> str:
         """The path of a model, or the name of an agent."""
         if model := unread.MODEL.fullmatch(name):
@@ -255,7 +265,7 @@ class _Item:
 
 
 def _selfplay(item: _Item) -> Result:
-    run = yield from item.call({"model": item.model()})
+    run = yield from item.call(item.players_of_league())
     train = item.game.stages.get("train")
     needs_rows = train is not None and not train.warm and "total_rows" in train.placeholders
     result = run.selfplay(item.num_games, item.stage.data, needs_rows=needs_rows)
@@ -274,7 +284,7 @@ def _training(item: _Item) -> Result:
     has_games = "files" in item.config or item.task.window() is not None
     games = _provide_games(item) if has_games else _Games({}, {})
     state = {"state": item.config["state"]} if has_state else {}
-    run = yield from item.call({"model": item.model(), **state, **games.values})
+    run = yield from item.call({**item.players_of_league(), **state, **games.values})
     result = run.model(has_games=has_games) | {"from_model": item.config.get("model")} | games.facts
     if result["model_name"] is not None:
         (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(result["model_name"]))

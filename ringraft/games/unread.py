@@ -7,16 +7,19 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.games.manifest import FILE_NAME, WINDOW, Stage
+from ringraft.state.training.league import LEAGUE_OPPONENT
 
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
 GAMES: Final = "games"
 _PLACEHOLDERS: Final = {
     "model": ("model",), "candidate": ("candidate", "agents"), "opponent": ("opponent", "agents"), GAMES: WINDOW,
+    LEAGUE_OPPONENT: ("opponent",),
 }  # fmt: skip
 _WHAT: Final = {
     "model": "never opened the model that it was given, so its games cannot improve",
     "candidate": "never opened the candidate's model, so its result says nothing about that model",
     "opponent": "never opened the opponent's model, so its result says nothing about that model",
+    LEAGUE_OPPONENT: "never opened the model of its opponent, so it does not play against its league",
     GAMES: "opened none of the games that it was given, so it cannot learn from them",
 }
 
@@ -30,7 +33,7 @@ def roles(work_type: str, config: Mapping[str, Any]) -> dict[str, list[str]]:
         return {GAMES: [GAMES]}
     seats = config.get("seats") or []
     players = {
-        "selfplay": {"model": [config.get("model")]},
+        "selfplay": {"model": [config.get("model")], LEAGUE_OPPONENT: [config.get("opponent")]},
         "evaluation": {"candidate": [config.get("candidate")], "opponent": [config.get("opponent")]},
         "tournament": {"candidate": seats[:1], "opponent": seats[1:]},
     }.get(work_type, {})

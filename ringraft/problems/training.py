@@ -32,6 +32,7 @@ UNREAD: Final = {
     "model": "self-play never opened its model",
     "candidate": "a match never opened its candidate",
     "opponent": "a match never opened its opponent",
+    "league_opponent": "self-play never opened its opponent",
     "games": "a training opened none of its games",
 }
 

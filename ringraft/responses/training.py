@@ -2,6 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
+from ringraft.responses.league import LeagueMember
 from ringraft.responses.parts import Json, Time, Traffic
 from ringraft.responses.ratings import Interval
 
@@ -248,6 +249,8 @@ class PlayedItem(TypedDict):
     model: str | None
     generation: int | None
     version: int | None
+    opponent: NotRequired[str]
+    """The model or the fixed agent that the item was given as its opponent."""
     position: int
     excluded: bool
 
@@ -523,6 +526,8 @@ class LoopRow(PlanRow, LoopFigures, LoopUsage):
 class Loop(Plan, LoopReport, LoopUsage):
     abandoned: NotRequired[list[GenerationRange]]
     """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
+    league: NotRequired[list[LeagueMember] | None]
+    """The pool from which its items get ``{opponent}``, the best model first. Null if they get none."""
     threshold: float
     """The ``scaled_score`` that passes the gate, where 0.5 is even. An entry's ``score`` is its points per game."""
     created_at: NotRequired[Time]

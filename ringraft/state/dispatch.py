@@ -54,6 +54,7 @@ from ringraft.state.training.decide import (
     file,
     game,
     generation,
+    league,
     loop,
     outlier,
     promotion,
@@ -70,7 +71,7 @@ _MODULES = (
     *(share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
-    *(agent_name, controller, protection, result_exclusion, pool, schedule, notice, traffic, volume),
+    *(agent_name, controller, league, protection, result_exclusion, pool, schedule, notice, traffic, volume),
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from ringraft.base.schema import Checker, Choice, nearest, shown
-from ringraft.games.arguments import GAME_FIELDS, STAGES
+from ringraft.games.arguments import GAME_FIELDS, REGISTERED_STAGES
 from ringraft.games.description import PLAYERS_DEFAULT, Description, Params, Tuning, why_fixed
 from ringraft.training.builtin import games
 
@@ -28,7 +28,7 @@ TOURNAMENT_GAME, TUNED_GAME = games.TOURNAMENT_GAME, games.TUNED_GAME
 AGENT: Final = games.AGENT
 BOARD: Final = replace(GAME_FIELDS["board_type"], always_valid=Choice(tuple(GAMES)))
 """The ``board_type`` of a request."""
-ARGUMENTS: Final = {work_type: Checker(schema) for work_type, schema in STAGES.items()}
+ARGUMENTS: Final = {work_type: Checker(schema) for work_type, schema in REGISTERED_STAGES.items()}
 """The config schemas of a registered game's items."""
 _MODEL: Final = re.compile(r"[0-9a-f]{64}")
 

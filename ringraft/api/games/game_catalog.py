@@ -10,8 +10,9 @@ from typing import Any
 import msgpack
 
 from ringraft.base.schema import Fault, nearest, shown
+from ringraft.games.arguments import OPPONENT_TYPES
 from ringraft.games.description import Description
-from ringraft.games.manifest import Manifest
+from ringraft.games.manifest import NO_OPPONENT, Manifest
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.records import GameRecord
 from ringraft.state.tables import Tables
@@ -36,6 +37,8 @@ def description(manifest: Manifest) -> bytes:
         value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
     if manifest.trainer_plays:
         value["trainer_plays"] = True
+    if stages := manifest.opponent_stages:
+        value["opponent_types"] = [work_type for work_type in OPPONENT_TYPES if STAGE_NAMES[work_type] in stages]
     if manifest.loop:
         value["loop"] = manifest.loop
     if manifest.boards:
@@ -67,6 +70,7 @@ def registered(record: GameRecord, name: str = "") -> Description:
     )
     if value.get("trainer_plays"):
         game = replace(game, trainer_plays=True, plan_fields={**game.plan_fields, "trainer_plays": True})
+    game = replace(game, opponent_types=tuple(value.get("opponent_types", ())))
     return replace(game, loop_defaults=value.get("loop", {}), boards=boards)
 
 
@@ -174,6 +178,8 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
         counts = " or ".join(map(str, game.players))
         faults.append(Fault(f"{at}/num_players", f"is {players}, but {game.name} is for {counts} players"))
     faults += [Fault(f"{at}/params", why) for why in game.params_faults(players, params)]
+    if "opponent" in config and any(each in OPPONENT_TYPES and each not in game.opponent_types for each in work_types):
+        faults.append(Fault(f"{at}/opponent", f"has no effect in {game.name}: {NO_OPPONENT}"))
     for member in ("candidate", "opponent", "opponents", "agents", "seats"):
         value = config.get(member)
         for agent in value if isinstance(value, list) else [value]:

@@ -41,6 +41,7 @@ from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHAR
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
+from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, rows_of
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
@@ -60,11 +61,12 @@ PLAYED = Object(
         "rows": Field(AMOUNT, "Default: 0."),
         "time_ms": Field(POSITION, "When they were played, in milliseconds since 1970. Default: now."),
         "files": Field(Array(FILE, IMPORT_FILES_MAX), required=True),
-        "work_id": Field(Nullable(String(ORIGIN_CHARS_MAX)), "Its origin, like the next four, as an export has it."),
+        "work_id": Field(Nullable(String(ORIGIN_CHARS_MAX)), "Its origin, like the next five, as an export has it."),
         "node": Field(Nullable(String(ORIGIN_CHARS_MAX))),
         "model": Field(Nullable(SHA256)),
         "generation": Field(Nullable(AMOUNT)),
         "version": Field(Nullable(AMOUNT)),
+        "opponent": Field(Nullable(String(OPPONENT_CHARS_MAX))),
     }
 )
 IMPORT = Object(
@@ -196,7 +198,7 @@ async def _page(call: Call) -> DatasetItems:
 
 def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
     origin = one.origin
-    return {
+    view: PlayedItem = {
         "games": one.games,
         "rows": one.rows,
         "time_ms": one.wall_ms,
@@ -209,11 +211,18 @@ def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
         "position": position,
         "excluded": is_excluded,
     }
+    if origin.opponent:  # Release 0.5 exports every field, and would refuse to import a null one that it does not know.
+        view["opponent"] = origin.opponent
+    return view
 
 
 def _origin_of(one: Body) -> Origin:
     model = bytes.fromhex(one.get("model") or "")
     return Origin(one.get("work_id") or "", one.get("node") or "", model, one.get("generation"), one.get("version"))
+
+
+def _without_opponent(origin: Origin) -> tuple[str, str, bytes, int | None, int | None]:
+    return origin.work_id, origin.node, origin.model, origin.generation, origin.version
 
 
 def _import_op(key: str, body: Body) -> ImportGames:
@@ -229,6 +238,7 @@ def _import_op(key: str, body: Body) -> ImportGames:
         for one in body.get("items", ())
     )
     origins = [_origin_of(one) for one in body.get("items", ())]
+    opponents = tuple(one.get("opponent") or "" for one in body.get("items", ()))
     return ImportGames(
         variant,
         experiment,
@@ -240,7 +250,8 @@ def _import_op(key: str, body: Body) -> ImportGames:
         bytes.fromhex(body.get("model") or ""),
         tuple(map(bytes.fromhex, state.get("files", ()))),
         state.get("bytes", 0),
-        tuple(one[:] for one in origins) if any(one != UNKNOWN for one in origins) else (),
+        tuple(map(_without_opponent, origins)) if any(one != UNKNOWN for one in origins) else (),
+        opponents if any(opponents) else (),
     )
 
 

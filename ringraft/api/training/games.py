@@ -125,6 +125,7 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
     return AddGame(
         game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces,
         game.has_state, game.has_new_fields, game.loop is not None, tuple(game.boards), game.has_first_game,
+        needs_release_6=game.needs_release_6,
         trainer_plays=game.trainer_plays,
     )  # fmt: skip
 

@@ -17,7 +17,7 @@ from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import branches, continuation, generations, plans, rollback_games, safeguards
+from ringraft.api.training import branches, continuation, generations, league, plans, rollback_games, safeguards
 from ringraft.api.training.loop_names import LOOP, UNFINISHED, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
@@ -42,6 +42,7 @@ from ringraft.state.training.loops import CONTROLLER_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
+from ringraft.training.controller.league import first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
@@ -98,10 +99,12 @@ class Loops(plans.Plans):
         _check_version(tables, call.body)
         if game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
             raise _needs_upgrade(tables, "a loop without self-play", TRAINER_PLAYS_SINCE)
+        key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
         if body.pop(continuation.KEEP, False):
-            key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
-            return continuation.with_kept(tables, key, body)
-        return with_defaults(game.loop_defaults, body)
+            body = continuation.with_kept(tables, key, body)
+        else:
+            body = with_defaults(game.loop_defaults, body)
+        return _with_league(tables, body["board_type"], key, body, call.body)
 
     def _needs_leader(self, body: Body) -> bool:
         return True
@@ -125,6 +128,7 @@ class Loops(plans.Plans):
         if settings.endless:
             config["promoted"] = best
             op = StartLoop(name, msgpack.packb(config), order_of(tables, name, config), trained, call.principal.name)
+            op = replace(op, league=first_league(tables, op))
         first = op or await self._first_step(call, name, config)
         if name not in tables.loops:  # Otherwise the request is a repeat.
             gate.check(tables, call.principal, first)  # A loop that is refused must leave no fork behind.
@@ -231,6 +235,7 @@ class Loops(plans.Plans):
             raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
         if faults := CHANGES.faults(given):
             raise problem_from_faults(faults)
+        given = _with_league(tables, before["board_type"], record.key, given, given)
         asked = {key: value for key, value in before.items() if key in KIND.body.fields}
         if not given.keys().isdisjoint(WINDOWS):
             asked = {key: value for key, value in asked.items() if key not in WINDOWS}
@@ -291,6 +296,12 @@ def _check_version(tables: Tables, request: Body) -> None:
 def _needs_upgrade(tables: Tables, what: str, version: int) -> Problem:
     needs = f"{what} needs command version {version}, but some voters have only {tables.version}"
     return Problem("upgrading", f"{needs}: upgrade them first")
+
+
+def _with_league(tables: Tables, board_type: str, key: str, settings: Body, request: Body) -> Body:
+    """An unknown game is refused later. Raises Problem."""
+    game = game_catalog.find(tables, board_type, STAGES)
+    return settings if game is None else league.checked(tables, game, key, settings, request)
 
 
 def _refuse_board_as_name(request: Body, game: Description) -> None:

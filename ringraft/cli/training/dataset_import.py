@@ -27,12 +27,13 @@ from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packer, scan
 
 REQUEST_FILES: Final = 200
 """Files per request, and so at most the uploads that an interrupted import repeats."""
-ORIGIN: Final = ("work_id", "node", "model", "generation", "version")
+ORIGIN: Final = ("work_id", "node", "model", "generation", "version", "opponent")
 AMOUNT, PATH = Field(Integer(0, 1 << 40), required=True), String(4096, 1)
 ITEM: Final = Checker(
     Object(
@@ -44,6 +45,7 @@ ITEM: Final = Checker(
             **dict.fromkeys(("work_id", "node"), Field(Nullable(String(ORIGIN_CHARS_MAX)))),
             "model": Field(Nullable(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"))),
             **dict.fromkeys(("generation", "version"), Field(Nullable(Integer(0, 1 << 40)))),
+            "opponent": Field(Nullable(String(OPPONENT_CHARS_MAX))),
             "excluded": Field(Boolean()),
         }
     )

@@ -15,12 +15,12 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import ago, echo, format_duration, plural, render
+from ringraft.cli.support.output import ago, echo, format_duration, plural, render, wants_csv
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Commands, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
 from ringraft.cli.support.sizes import traffic_text
-from ringraft.cli.training import plans
+from ringraft.cli.training import league, plans
 from ringraft.cli.training.agents import (
     HASH_CHARS,
     interval_columns,
@@ -169,6 +169,7 @@ def _shown(report: Report) -> Report:
         "settings": pairs_text(({"endless": True} if report.get("endless") else {}) | report.get("settings", {})),
         "params": pairs_text(report.get("params") or {}),
         "changed": "\n".join(f"for generation {change['generation']}: {change['text']}" for change in changes),
+        "league": None if wants_csv() else report.get("league"),
         "history": [
             entry | {"outcome": _outcome(entry), "rating": rated.get(entry["model"])}
             for entry in report.get("history", ())
@@ -239,7 +240,8 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
-    return (Rows("history", columns | {"+SHA-256": "model"}),)
+    history_table = Rows("history", columns | {"+SHA-256": "model"})
+    return (history_table, league.TABLE) if shown.get("league") else (history_table,)
 
 
 def _generation_of(report: Report, model: str | None) -> int | None:

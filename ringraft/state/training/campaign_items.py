@@ -9,7 +9,7 @@ import msgpack
 
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, league, loops
 from ringraft.state.training.datasets import COUNT_MAX, key_of, size_of, with_window
 from ringraft.state.training.games import game_of, with_game
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
@@ -67,6 +67,9 @@ def _config_of(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord,
     loop = tables.loops.get(order.loop)
     if loop is not None and loop.order is not None and loop.has_opening:
         config |= unpacked_map(loop.order.opening).get(order.work_type, {})
+    pool = tables.leagues.get(order.loop)
+    if pool is not None and order.work_type in pool.league.work_types:
+        return league.with_opponent(tables, key_of(order), pool.league, config, tally.minted)
     return config
 
 

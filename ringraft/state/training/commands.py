@@ -12,6 +12,7 @@ from ringraft.state.training.records import (
     Check,
     EndlessOrder,
     Failures,
+    League,
     Recovery,
     ResultSelection,
     Selection,
@@ -108,6 +109,7 @@ class StartLoop(Op):
     trained: int = 0
     """The generation of the newest model so far."""
     by: str = ""
+    league: Annotated[League | None, Since(10)] = None
 
 
 @command("control_loop", since=7, is_keyed=True)
@@ -302,7 +304,9 @@ class ImportGames(Op):
     state: tuple[bytes, ...] = ()
     state_bytes: int = 0
     origins: Annotated[tuple[tuple[str, str, bytes, int | None, int | None], ...], Since(8, is_hint=True)] = ()
-    """The ``pages.Origin`` of each item, or none."""
+    """The ``pages.Origin`` of each item without its opponent, or none."""
+    opponents: Annotated[tuple[str, ...], Since(10, is_hint=True)] = ()
+    """``Origin.opponent`` of each item, or none."""
 
     def weight(self) -> int:
         return GROUP_WEIGHT
@@ -444,6 +448,7 @@ class AddGame(Op):
     boards: Annotated[tuple[str, ...], Since(10)] = ()
     has_first_game: Annotated[bool, Since(10)] = False
     trainer_plays: Annotated[bool, Since(10, is_hint=True)] = False
+    needs_release_6: Annotated[bool, Since(10)] = False
 
 
 @command("remove_game", since=6, is_keyed=True)
@@ -471,6 +476,15 @@ class NoteStrength(Op):
     choices: int
     """``AncestryRecord.choices`` before the ratings were read."""
     strength: Strength
+
+
+@command("set_league", since=10)
+class SetLeague(Op):
+    """Replace a loop's pool of opponents. With None, its items get no opponent. Result: ``{}``."""
+
+    loop_id: str
+    revision: int
+    league: League | None
 
 
 @command("note_check", since=9)

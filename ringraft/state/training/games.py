@@ -30,7 +30,7 @@ STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cm
 RELEASES_WITHOUT_LOOP_SECTION = ("0.1.", "0.2.", "0.3.", "0.4.")
 """Their workers refuse a game.yaml that has ``loop``."""
 RELEASES_WITHOUT_BOARDS = (*RELEASES_WITHOUT_LOOP_SECTION, "0.5.")
-"""Their workers refuse a game.yaml that has ``boards`` or ``{first_game}``."""
+"""Their workers refuse a game.yaml that has ``boards``, ``{first_game}``, a league or a newer setting."""
 OPEN_SPIEL = "open_spiel/"
 TRAINING = "training"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
@@ -110,7 +110,7 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
         return False  # A declared executor does not read the game.
     game = game_named(tables, name)
     if game is not None and work_type != "plan":
-        if game.boards or game.has_first_game:
+        if game.is_too_new_for_release_5:
             return True
         if game.trainer_plays and work_type == TRAINING:
             return True

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgpack
 import msgspec
 
+from ringraft.state.payloads import sha256_of
 from ringraft.state.training.records import GamesPageRecord
 from ringraft.state.training.totals import Totals
 
@@ -44,6 +45,8 @@ class Origin(NamedTuple):
     """0 for games without a model. None if the model is no generation of this dataset."""
     version: int | None = None
     """None for a game whose code is not registered."""
+    opponent: str = ""
+    """The item's ``opponent``: a model's SHA-256 in hex, or a fixed agent's name."""
 
 
 UNKNOWN = Origin()
@@ -97,7 +100,7 @@ def totals_of(page: GamesPageRecord, chosen: Sequence[int]) -> Totals:
 
 
 def rows_of(page: GamesPageRecord) -> list[tuple[Any, ...]]:
-    """(wall_ms, games, rows, files) of each item, and its work_id if the page has a summary."""
+    """(wall_ms, games, rows, files) of each item, then its work_id if the page has a summary, and any opponent."""
     unpacker = msgpack.Unpacker(use_list=False, read_size=len(page.items), max_buffer_size=len(page.items))
     unpacker.feed(page.items)
     return list(unpacker)
@@ -108,11 +111,15 @@ def items_of(page: GamesPageRecord) -> Iterator[Played]:
         return (Played(*row) for row in rows_of(page))
     _, _, nodes, players, node_numbers, player_numbers = summary_of(page)
     return (
-        Played(wall_ms, games, rows, files, Origin(work_id, nodes[node], *players[player]))
-        for (wall_ms, games, rows, files, work_id), node, player in zip(
+        Played(wall_ms, games, rows, files, Origin(work_id, nodes[node], *players[player], *map(_as_text, opponent)))
+        for (wall_ms, games, rows, files, work_id, *opponent), node, player in zip(
             rows_of(page), node_numbers, player_numbers, strict=True
         )
     )
+
+
+def _as_text(opponent: str | bytes) -> str:
+    return opponent.hex() if isinstance(opponent, bytes) else opponent
 
 
 def takes(page: GamesPageRecord, one: Played) -> bool:
@@ -131,7 +138,10 @@ def with_item(page: GamesPageRecord, one: Played) -> GamesPageRecord:
     players, player = _numbered(known.players, (origin.model, origin.generation, origin.version))
     oldest_ms = known.oldest_wall_ms if page.origins else one.wall_ms
     summary = (one.wall_ms, oldest_ms, nodes, players, known.node_numbers + node, known.player_numbers + player)
-    return replace(page, items=page.items + msgpack.packb((*one[:4], origin.work_id)), origins=msgpack.packb(summary))
+    row: tuple[Any, ...] = (*one[:4], origin.work_id)
+    if origin.opponent:
+        row += (sha256_of(origin.opponent) or origin.opponent,)
+    return replace(page, items=page.items + msgpack.packb(row), origins=msgpack.packb(summary))
 
 
 def _numbered(known: tuple[T, ...], one: T) -> tuple[tuple[T, ...], bytes]:

@@ -359,6 +359,66 @@ class LoopRecord(Stored):
         return self.state not in (ACTIVE, PAUSED)
 
 
+class MemberKind(StrEnum):
+    BEST = "best"
+    EARLIER = "earlier"
+    AGENT = "agent"
+    MODEL = "model"
+    RUN = "run"
+    """Another run's best model."""
+
+
+@record
+class Member:
+    """One of the opponents that a loop's items can get."""
+
+    kind: MemberKind
+    agent: str
+    """A model's SHA-256 in hex, or a fixed agent's name. Empty for a run that has no best model."""
+    run: str = ""
+    generation: int = 0
+    """Where the model is from, if that is known."""
+    weight: int = 0
+
+
+@record
+class League:
+    """A loop's pool of opponents, as the controller has chosen it."""
+
+    work_types: tuple[str, ...]
+    """The items of these types get an opponent."""
+    members: tuple[Member, ...]
+    """The best model is the first."""
+    basis: tuple[int, int] = (0, 0)
+    """The run's revision and its number of former best models. The earlier members stay until either changes."""
+
+
+@record
+class Score:
+    """The rating games against one opponent that followed the gate of one generation."""
+
+    generation: int
+    points: int
+    """The best model's, with ``league.POINT`` for a win."""
+    games: int
+
+
+@record
+class Rivalry:
+    opponent: str
+    scores: tuple[Score, ...]
+    """The newest first."""
+
+
+@stored("league", key=lambda one: one.loop_id, since=10)
+class LeagueRecord(Stored):
+    """The pool of a loop whose items get an opponent, and its recent scores. ``training.league`` reads it."""
+
+    loop_id: str
+    league: League
+    rivalries: tuple[Rivalry, ...] = ()
+
+
 @positional
 class Cost(NamedTuple):
     """What some items have cost."""
@@ -704,6 +764,12 @@ class GameRecord(Stored):
     """Whether its match command has ``{first_game}``."""
     trainer_plays: Annotated[bool, Since(10)] = False
     """Whether its trainings need no games. Workers of release 0.5 would fail them for lack of any."""
+    needs_release_6: Annotated[bool, Since(10)] = False
+    """Whether its game.yaml has anything else that workers of release 0.5 refuse."""
+
+    @property
+    def is_too_new_for_release_5(self) -> bool:
+        return bool(self.boards) or self.has_first_game or self.needs_release_6
 
 
 @stored("game_history", key=lambda one: one.name, since=8)
@@ -819,7 +885,7 @@ class SampledItem:
     work_type: str
     node_id: str
     opponent: str
-    """Empty for self-play."""
+    """Empty for self-play without a league."""
     files: tuple[SampledFile, ...]
 
 
@@ -1002,6 +1068,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]
+    leagues: dict[str, LeagueRecord]
     run_changes: dict[str, RunChangesRecord]
     strengths: dict[str, StrengthRecord]
     loop_usage: dict[str, UsageRecord]

@@ -20,6 +20,7 @@ from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import CopyRecord, Grant, Item
 from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
+from ringraft.state.training.league import LEAGUES_SINCE
 from ringraft.state.training.records import PaceRecord, Run, RunEnd, StageRecord, TrainingTables
 
 RUNS_SINCE = 9
@@ -47,7 +48,8 @@ def size_of(tables: TrainingTables, item: Item) -> Size:
     """Changed parameters or code make a new kind, because they may change the time by any factor."""
     new = item.spec.new
     bundle = b"" if new.game is None else new.game[2]
-    size = _size_in_config(key_of(new), new.work_type, new.config, bundle, legacy_kinds.ignores_changes(tables))
+    ignores_changes, has_leagues = legacy_kinds.ignores_changes(tables), tables.version >= LEAGUES_SINCE
+    size = _size_in_config(key_of(new), new.work_type, new.config, bundle, ignores_changes, has_leagues)
     if new.work_type != TRAINING:
         return size
     window = fixed_window(new)
@@ -56,11 +58,15 @@ def size_of(tables: TrainingTables, item: Item) -> Size:
 
 
 @lru_cache(maxsize=4096)
-def _size_in_config(key: str, work_type: str, packed: bytes, bundle: bytes, ignores_changes: bool) -> Size:
+def _size_in_config(
+    key: str, work_type: str, packed: bytes, bundle: bytes, ignores_changes: bool, has_leagues: bool
+) -> Size:
     config = unpacked_map(packed)
     games = config.pop("num_games", None)
     if type(games) is not int or not 1 <= games <= TOTAL_MAX:
         games = 1
+    if has_leagues and work_type in (SELFPLAY, TRAINING) and sha256_of(config.get("opponent")):
+        del config["opponent"]  # A league's models cost the same, but a fixed agent may be far slower or faster.
     if work_type == SELFPLAY:
         config |= {"seed": 0, "model": bool(config.get("model"))}
         settings = sorted(config.items(), key=lambda setting: str(setting[0]))
@@ -69,6 +75,8 @@ def _size_in_config(key: str, work_type: str, packed: bytes, bundle: bytes, igno
     if work_type != TRAINING:
         players = [_without_model(config.get(seat)) for seat in ("candidate", "opponent")]
         parts += [players, config.get("simulations")]
+    elif has_leagues and "opponent" in config:
+        parts.append(config["opponent"])
     if not ignores_changes:
         parts += [config.get("params"), config.get("epochs"), bundle]
     return Size(_hashed(*parts), games)

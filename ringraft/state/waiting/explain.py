@@ -312,7 +312,7 @@ def _worker_reasons(
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
         game = tables.games.get(new.game[0]) if new.game else None
         release = "0.5" if game is not None and game.has_loop_section else "0.3"
-        if game is not None and (game.trainer_plays or game.boards or game.has_first_game):
+        if game is not None and (game.trainer_plays or game.is_too_new_for_release_5):
             release = "0.6"
         yield (
             "NoMatchingWorker",

@@ -14,6 +14,7 @@ from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
+from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
@@ -42,6 +43,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     if loop is not None:
         facts["changes"] = unpacked_map(loop.changes)
         facts["strength"] = read_strength(tables, loop)
+        facts["league"] = league.match_opponents(tables, loop)
     return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
 
 

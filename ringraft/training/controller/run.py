@@ -9,7 +9,7 @@ from ringraft.state.commands import Op
 from ringraft.state.records import ACTIVE
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.training.controller import checks, failures, kept_states, safeguards, steps
+from ringraft.training.controller import checks, failures, kept_states, league, safeguards, steps
 
 
 def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
@@ -27,6 +27,8 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)
+        elif (pool := league.update(tables, loop)) is not None:
+            commands.append(pool)
     for step in steps.choose_steps(tables, key, now_wall_ms):
         if loops.loop_id_of(tables, step) not in troubled_loops:
             commands.append(steps.take_step(tables, step))

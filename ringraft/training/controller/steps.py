@@ -22,7 +22,7 @@ from ringraft.state.training import loops
 from ringraft.state.training.completion import purpose_in_gauntlet
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import with_game
-from ringraft.training.controller import failures, inputs
+from ringraft.training.controller import failures, inputs, league
 from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD, WORK_TYPE
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Standing
@@ -50,6 +50,8 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
     command = TakeStep(item.spec.id, loops.revision_of(tables, key_of(item.spec.new), loop))
     try:
         step, failed_tries = _plan(tables, loop, item)
+        if loop is not None:
+            step = league.with_opponents(tables, loop, step)
         planned = replace(
             command,
             result=_pack(step.result),

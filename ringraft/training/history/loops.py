@@ -23,6 +23,7 @@ from ringraft.state.training.health import use_view
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
 from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
+from ringraft.training.history.league import league_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.ratings.statistics import between_two
@@ -116,6 +117,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "threshold": settings.threshold,
         "games": usage.games,
         "abandoned": abandoned_view(tables, record.key),
+        "league": league_view(tables, record),
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         **cost_view(cost_of_loop(tables, record)),

@@ -27,6 +27,8 @@ RATING_GAMES_MAX: Final = 400
 RATING_OPPONENTS_MAX: Final = 4
 RATING_MATCH_MIN: Final = 4
 """Another opponent is added only for this many games, because each item has to fetch and load its models."""
+LEAGUE_MATCH_MIN: Final = 8
+"""The same for a member of a league, whose weight rests on these games."""
 SLOTS_PER_GATE_ITEM: Final = 4
 """A gate has an item for this many slots. On busy machines they all start within a quarter of a self-play item."""
 SPREAD_SLOTS_MIN: Final = 12
@@ -136,6 +138,8 @@ class Standing:
     strongest: str | None
     distant: Sequence[str]
     """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
+    league: Sequence[str]
+    """The members of the loop's pool of opponents, first those that most need rating games."""
     program_seats: bool
     """Whether the user's program assigns the seats, and may do so wrongly."""
     takes_first_game: bool
@@ -164,6 +168,7 @@ class Standing:
             peer=known.get("peer"),
             strongest=strength.get("strongest"),
             distant=strength.get("distant", ()),
+            league=known.get("league", ()),
             program_seats=program.get("program_seats", False),
             takes_first_game=program.get("takes_first_game", False),
         )
@@ -235,11 +240,15 @@ class Judge:
         """Create the rating games that follow one decision, for which ``other_games`` were played.
 
         ``turn`` differs from one decision to the next. It varies the opponents, and carries fractions of a game over.
+        The members of a league get half of the games.
         """
         seats = self.game.players
         wanted = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
         earlier_rounds = int(turn * wanted)
         rounds = int((turn + 1) * wanted) - earlier_rounds
+        members = [member for member in self.standing.league if member != best]
+        league_rounds = (rounds + turn % 2) // 2 if members else 0
+        rounds -= league_rounds
         count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
         shares: Counter[str] = Counter()
         # A built-in game's other agents are slow searches that measure nothing new.
@@ -252,9 +261,13 @@ class Judge:
             opponents[-1] = peer
         for place, opponent in enumerate(opponents):
             shares[opponent] += seats * len(range(place, rounds, count))
+        members = members[: max(1, league_rounds * seats // LEAGUE_MATCH_MIN)]
+        for place, member in enumerate(members):
+            shares[member] += seats * len(range(place, league_rounds, len(members)))
         items = []
         for place, (opponent, games) in enumerate(shares.items()):
-            part = f"{prefix}{RATING_PART}.{place}"
+            # The control match has the number between.
+            part = f"{prefix}{RATING_PART}.{place if place < RATING_OPPONENTS_MAX else place + 1}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
             items += self.match(name, part, (best, opponent), range(games), own_seed)
         if self.standing.takes_first_game:

@@ -138,9 +138,10 @@ function filePicker(files, value) {
 
 /** @param {Source} source */
 function sourceOf({ generation: own, stage, opponent, opponent_generation: generation }) {
-  if (stage === "selfplay") return "Self-play";
+  if (stage === "selfplay" && (opponent === null || generation === own)) return "Self-play";
   if (generation === own) return "Against itself";
-  return `Against ${generation === null ? shortHash(opponent).slice(0, 24) : `generation ${generation}`}`;
+  const name = generation === null ? shortHash(opponent).slice(0, 24) : `generation ${generation}`;
+  return `${stage === "selfplay" ? "Self-play against" : "Against"} ${name}`;
 }
 
 function noGamesCard() {

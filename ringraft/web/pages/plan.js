@@ -22,6 +22,7 @@ import {
   traffic,
   words,
 } from "../format.js";
+import { leagueCard } from "../league.js";
 import {
   configOf,
   isCheck,
@@ -216,6 +217,7 @@ function loop(report) {
       ),
       verdict && verdictLine(verdict),
     ),
+    report.league && leagueCard(report),
     history.length > 0 &&
       card(
         "Generations",

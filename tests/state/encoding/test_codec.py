@@ -51,6 +51,9 @@ from ringraft.state.records import (
     EndlessOrder,
     Failures,
     KeyRecord,
+    League,
+    Member,
+    MemberKind,
     PoolOrder,
     Recovery,
     ResultSelection,
@@ -61,6 +64,7 @@ from ringraft.state.records import (
     Strength,
     VoterRecord,
 )
+from ringraft.state.training.loops import revision_of
 from tests.breadth import examples
 from tests.state.strategies import WALL_START_MS, commands, entries_of, steps
 
@@ -249,7 +253,9 @@ EVERY_OP_SINCE_9 = (
     ops.MoveMachine("m1", "draining", "why", is_replaced=True),
 )
 """The commands that version 9 introduced or gave a new field."""
+LEAGUE = League(("selfplay",), (Member(MemberKind.BEST, "", "nim_2p", 0, 1), Member(MemberKind.AGENT, "random")))
 EVERY_OP_SINCE_10 = (
+    ops.SetLeague("loop-1", 4, LEAGUE),
     ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", boards=("hex7", "square8")),
     ops.TimeOut("loop-1.g1.play.0", 8192, "why", is_last=True),
     ops.ExcludeResults("nim_2p", ResultSelection("gauntlet-1", "greedy", "w7", 5, 9), "ada", "why"),
@@ -572,6 +578,9 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(COMMAND_VERSION)
     play_with_records(machine)
+    loop = machine.tables.loops["loop-1"]
+    pool = Command(ops.SetLeague("loop-1", revision_of(machine.tables, loop.key, loop), LEAGUE))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (pool,)))
     play_with_a_copy(machine)
     tables = machine.tables
     assert tables.pools["cheap"].ended

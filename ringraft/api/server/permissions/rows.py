@@ -250,6 +250,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.RetryLoop: effects.INTERNAL,
     ops.SealGames: effects.INTERNAL,
     ops.SetFactors: effects.INTERNAL,
+    ops.SetLeague: effects.INTERNAL,
     ops.SetLengths: effects.INTERNAL,
     ops.SetStoreFolder: effects.INTERNAL,
     ops.StopLoop: effects.INTERNAL,

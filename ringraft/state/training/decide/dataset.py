@@ -35,6 +35,7 @@ from ringraft.state.training.decide.volume import with_closed
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
+from ringraft.state.training.league import LEAGUES_SINCE, OPPONENT_CHARS_MAX
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
@@ -88,7 +89,10 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
         replaced = best.replaced or ((best.promoted_wall_ms or 0, best.former[-1] if best.former else b""),)
         model = next((one for until_ms, one in replaced if until_ms > granted_ms), best.model)
     generation = (number_of(tables, key_of(new), model) or None) if model else 0
-    return Origin(item.spec.work_id, grant.node_id, model, generation, None if new.game is None else new.game[1])
+    version = None if new.game is None else new.game[1]
+    opponent = config.get("opponent") if tables.version >= LEAGUES_SINCE else None
+    opponent = opponent[:OPPONENT_CHARS_MAX] if isinstance(opponent, str) else ""
+    return Origin(item.spec.work_id, grant.node_id, model, generation, version, opponent)
 
 
 def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: EntryContext) -> Records | Rejected:
@@ -229,8 +233,8 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     answer = {"status": "imported", "dataset": key, "added": 0, "offset": done}
     if not (op.items or op.window or op.models or op.best or op.state):
         return Decision(Done(answer))
-    given = list(zip(op.items, op.origins or [UNKNOWN] * len(op.items), strict=True))[done - op.offset :]
-    items = [Played(min(at.wall_ms, one[0]), *one[1:], Origin(*origin)) for one, origin in given]
+    given = list(zip(op.items, _origins_in(op), strict=True))[done - op.offset :]
+    items = [Played(min(at.wall_ms, one[0]), *one[1:], origin) for one, origin in given]
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
     if op.state:
@@ -257,6 +261,12 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     return Decision(Done(answer), promotion.items, promotion.events, records=records | dict(promotion.records))
 
 
+def _origins_in(op: ops.ImportGames) -> list[Origin]:
+    origins = [Origin(*origin) for origin in op.origins] or [UNKNOWN] * len(op.items)
+    opponents = op.opponents or [""] * len(op.items)
+    return [origin._replace(opponent=opponent) for origin, opponent in zip(origins, opponents, strict=True)]
+
+
 def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
     files = [file for one in op.items for file in one[3]]
     if not op.class_key:
@@ -270,6 +280,8 @@ def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
         return "/items", f"has a SHA-256 that is not of {SHA256_BYTES} bytes"
     if op.origins and len(op.origins) != len(op.items):
         return "/items", f"has {len(op.items)} items, but {len(op.origins)} origins"
+    if op.opponents and (len(op.opponents) != len(op.items) or max(map(len, op.opponents)) > OPPONENT_CHARS_MAX):
+        return "/items", f"must have one opponent for each item, of at most {OPPONENT_CHARS_MAX} characters"
     for work_id, node, model, _, _ in op.origins:
         if max(len(work_id), len(node)) > ORIGIN_CHARS_MAX or len(model) not in (0, SHA256_BYTES):
             return "/items", f"has an origin with an id of over {ORIGIN_CHARS_MAX} characters, or an invalid model"

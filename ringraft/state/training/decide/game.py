@@ -48,6 +48,7 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         has_loop_section=op.has_loop_section,
         boards=op.boards,
         has_first_game=op.has_first_game,
+        needs_release_6=op.needs_release_6,
         trainer_plays=op.trainer_plays,
     )
     faults, lifted = after_new_version(tables, op.name)

@@ -18,6 +18,7 @@ from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, excluded_game
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, NEW_GAMES_SINCE, GamesUse, health_of
+from ringraft.state.training.league import LEAGUE_OPPONENT, LEAGUES_SINCE
 from ringraft.state.training.records import DatasetRecord, Finding, Health, Suspect, TrainingTables
 from ringraft.state.training.results import data_files, wants_more_games
 
@@ -44,7 +45,7 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
     result = unpacked_map(end.result)
     game = None if new.game is None else tables.games.get(new.game[0])
     current = _version(item) if game is None else game.version
-    health = _with_inputs(health_of(dataset), item, current, result.get("unread_inputs"), end.wall_ms)
+    health = _with_inputs(tables, health_of(dataset), item, current, result.get("unread_inputs"), end.wall_ms)
     if new.work_type == GAMES and dataset is not before:
         before = before or DatasetRecord(dataset.key, dataset.born)
         games = dataset.totals.games - before.totals.games
@@ -89,12 +90,13 @@ def _found(known: Finding | None, subject: str, item: Item, wall_ms: int) -> Fin
     return Finding(subject, item.spec.work_id, since_ms, count, _version(item))
 
 
-def _with_inputs(health: Health, item: Item, current: int, unread: Any, wall_ms: int) -> Health:
+def _with_inputs(tables: TrainingTables, health: Health, item: Item, current: int, unread: Any, wall_ms: int) -> Health:
     """Note which inputs an item's program opened, if its worker checked. Items of a replaced version may end late."""
     if not isinstance(unread, list) or item.spec.new.game is None:
         return health
     found, version = {one.subject: one for one in health.unread}, _version(item)
-    for name, is_proof in _inputs(item).items():
+    inputs = _inputs(item, has_leagues=tables.version >= LEAGUES_SINCE)
+    for name, is_proof in inputs.items():
         known = found.get(name)
         if known is not None and known.game_version == current != version:
             continue
@@ -105,14 +107,16 @@ def _with_inputs(health: Health, item: Item, current: int, unread: Any, wall_ms:
     return replace(health, unread=tuple(found[name] for name in sorted(found)))
 
 
-def _inputs(item: Item) -> dict[str, bool]:
+def _inputs(item: Item, *, has_leagues: bool) -> dict[str, bool]:
     """The inputs that an item can have. Each is True if the item has it, as a file that is no other input too."""
     new = item.spec.new
     if new.work_type == TRAINING:
         return {"games": True}
     config = unpacked_map(new.config)
-    names = ("model",) if new.work_type == GAMES else ("candidate", "opponent")
-    models = [sha256_of(str(config.get(name)).partition("@")[0]) for name in names]
+    names = {"model": "model"} if new.work_type == GAMES else {"candidate": "candidate", "opponent": "opponent"}
+    if new.work_type == GAMES and has_leagues and config.get("opponent") not in (None, config.get("model")):
+        names[LEAGUE_OPPONENT] = "opponent"
+    models = [sha256_of(str(config.get(field)).partition("@")[0]) for field in names.values()]
     return {name: model is not None and models.count(model) == 1 for name, model in zip(names, models, strict=True)}
 
 

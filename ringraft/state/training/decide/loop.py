@@ -29,7 +29,16 @@ from ringraft.state.training.decide.change import differences, with_new_loop, wi
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 from ringraft.state.training.games import with_game
 from ringraft.state.training.protection import stop_cause
-from ringraft.state.training.records import CANCELLED, DONE, FAILED, LoopRecord, StopCause, TrainingTables, UsageRecord
+from ringraft.state.training.records import (
+    CANCELLED,
+    DONE,
+    FAILED,
+    LeagueRecord,
+    LoopRecord,
+    StopCause,
+    TrainingTables,
+    UsageRecord,
+)
 from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
 
 LOOPS_MAX = 256
@@ -50,6 +59,8 @@ def start(tables: TrainingTables, op: ops.StartLoop, at: EntryContext) -> Decisi
     loop = LoopChanges.new(tables, at, replace(record, order=op.order, has_opening=True, trained=op.trained))
     if loop is None:
         return Rejected("queue_full", f"{LOOPS_MAX} loops have not ended, which is the limit: cancel one first")
+    if op.league is not None:
+        loop.records["league", op.loop_id] = LeagueRecord(op.loop_id, op.league)
     return loop.open_campaigns() or loop.answer("started")
 
 
@@ -139,6 +150,8 @@ class LoopChanges:
             if not ended:
                 return None
             loop.records["loop", min(ended)[1]] = loop.records["usage", min(ended)[1]] = None
+            if min(ended)[1] in tables.leagues:
+                loop.records["league", min(ended)[1]] = None
         loop.records |= with_new_loop(tables, record, at)
         loop.emit("LOOP_STARTED")
         return loop

@@ -25,6 +25,7 @@ from ringraft.state.queue.records import Item
 from ringraft.state.training import generations, loops
 from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
+from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
@@ -136,6 +137,13 @@ class LoopFollower(LoopChanges):
             self._played(item)
         elif purpose is Purpose.TRAIN:
             self._trained(item, result)
+        elif purpose is Purpose.RATING and item.state is COMPLETED:
+            self._rated(item, result)
+
+    def _rated(self, match: Item, result: dict[str, Any]) -> None:
+        name = self.record.loop_id
+        if (known := self.records.get(("league", name)) or self._tables.leagues.get(name)) is not None:
+            self.records["league", name] = league.with_match(self._tables, known, match, result)
 
     def _step_ended(self, step: Item, result: dict[str, Any]) -> None:
         assert step.end is not None

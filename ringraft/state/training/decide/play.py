@@ -46,7 +46,8 @@ def with_selfplay(tables: TrainingTables, dataset: DatasetRecord, played: Played
     number = played.origin.generation
     if tables.version < PLAY_SINCE or number is None:
         return {}
-    records = _with_sampled(tables, number, item, end, data={sha256 for sha256, _ in played.files})
+    data = {sha256 for sha256, _ in played.files}
+    records = _with_sampled(tables, number, item, end, data=data, opponent=played.origin.opponent)
     stats = play_stats.stats_of(unpacked(end.result))
     if stats and played.games:
         name = (dataset.key, number)
@@ -76,7 +77,7 @@ def with_match(tables: TrainingTables, item: Item, end: End) -> Records:
 
 
 def _with_sampled(
-    tables: TrainingTables, number: int, item: Item, end: End, *, data: set[bytes], opponent: str = ""
+    tables: TrainingTables, number: int, item: Item, end: End, *, data: set[bytes], opponent: str
 ) -> Records:
     new = item.spec.new
     name = (key_of(new), number)

@@ -1,0 +1,84 @@
+"""Checks the settings of a loop's league, and resolves the names of its members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.api.games import model_names
+from ringraft.api.games.model_names import UnknownModel
+from ringraft.auth.problems import problem_from_faults
+from ringraft.base.schema import Fault, shown
+from ringraft.games.description import Description
+from ringraft.games.loop_settings import LoopSettings
+from ringraft.games.manifest import NO_OPPONENT
+from ringraft.state.payloads import sha256_of
+from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.decide.file import is_kept_for_a_run
+from ringraft.training import catalog
+
+FORMS: Final = "a run as GAME:NAME, or a model as GAME[:NAME]@N"
+
+
+def checked(
+    tables: Tables, game: Description, key: str, settings: Mapping[str, Any], request: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return ``settings`` with each member as an agent's name, a run's key or a model's hash. Raises Problem.
+
+    ``request`` has those of them that the user has just given.
+    """
+    given = LoopSettings.of(request).league_names
+    if given and not game.opponent_types and game.source != catalog.EXECUTOR:
+        why = NO_OPPONENT if game.source == catalog.BUNDLE else "a built-in game plays only itself; leave it out"
+        raise problem_from_faults([Fault(f"/{name}", f"has no effect in {game.name}: {why}") for name in given])
+    if not settings.get("league"):
+        return dict(settings)
+    members, faults = [], []
+    for place, name in enumerate(settings["league"]):
+        try:
+            members.append(_member(tables, game, key, name))
+        except UnknownModel as error:
+            faults.append(Fault(f"/league/{place}", str(error)))
+    if faults:
+        raise problem_from_faults(faults)
+    return {**settings, "league": list(dict.fromkeys(members))}
+
+
+def _member(tables: Tables, game: Description, key: str, name: str) -> str:
+    """Raises UnknownModel."""
+    variant = key.partition(SEPARATOR)[0]
+    if name in game.agents:
+        return name
+    if (model := sha256_of(name)) is not None:
+        return _kept(tables, name, model)
+    if "@" in name:
+        run, _, found = model_names.generation(tables, name, variant)
+        _check_variant(name, run, variant)
+        return _kept(tables, name, bytes.fromhex(found))
+    followed = model_names.key_of(tables, name, variant)
+    if followed == key:
+        raise UnknownModel(f"{shown(name)} is this loop's own run, whose models are in its pool already; leave it out")
+    if followed is not None:
+        _check_variant(name, followed, variant)
+        return followed
+    if game.source == catalog.EXECUTOR and SEPARATOR not in name:
+        return name  # A worker's own executor may have agents of any name.
+    hint = catalog.hint(name, game.agents, f"give one of {', '.join(game.agents)}, {FORMS}")
+    raise UnknownModel(f"{shown(name)} is neither an agent of {game.name} nor a run that has been started; {hint}")
+
+
+def _check_variant(name: str, run: str, variant: str) -> None:
+    if (other := run.partition(SEPARATOR)[0]) != variant:
+        raise UnknownModel(f"{shown(name)} plays {other}, and this loop {variant}; name a run of {variant}")
+
+
+def _kept(tables: Tables, name: str, model: bytes) -> str:
+    """Any other model may have expired, and every item that got it would fail."""
+    is_best = any(config.model == model for config in tables.configs.values())
+    in_use = (record.league for name, record in tables.leagues.items() if not tables.loops[name].has_ended)
+    is_member = any(member.agent == model.hex() for league in in_use for member in league.members)
+    if not (is_best or is_member or model in tables.pins or is_kept_for_a_run(tables, model)):
+        fix = f"if its file is still there, run 'ringraft data pin {model.hex()}' first"
+        raise UnknownModel(f"{shown(name)} is no model that the cluster keeps; {fix}")
+    return model.hex()

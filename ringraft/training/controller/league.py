@@ -1,0 +1,201 @@
+"""Chooses the pool from which a loop's items get their ``{opponent}``, and the weight of each member.
+
+The pool has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
+settings name. The weights follow the newest matches against each member, and not the ratings, which hide circles. This
+is prioritized fictitious self-play.
+
+A loop with an end chooses at each step, from results that the step has waited for. So its seed still decides its games.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.games.description import players_of
+from ringraft.state.commands import SetLeague, StartLoop
+from ringraft.state.payloads import sha256_of, unpacked_map
+from ringraft.state.records import ConfigRecord, GenerationRecord, League, LoopRecord, Member, MemberKind
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations, loops
+from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.league import LEAGUES_SINCE, spread, with_opponent
+from ringraft.training import catalog
+from ringraft.training.history.league import recent_scores, score_among, sum_scores
+from ringraft.training.history.loops import best_of, config_of, settings_of
+from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.planners.steps import Step
+
+WEIGHT: Final = 1_000_000
+"""The sum of a pool's weights, but for rounding."""
+BEATEN_PRIORITY: Final = 0.05
+"""That of a member which the model always beats, so that the model does not forget how."""
+WINNER_PRIORITY: Final = 0.5
+"""That of a member which always wins. In a circle, it is what the model has forgotten."""
+
+
+def priority(score: float) -> float:
+    """Return how much the model can learn from a member, from its score against it: 1 at an even score."""
+    return max(4 * score * (1 - score), BEATEN_PRIORITY if score > 0.5 else WINNER_PRIORITY)
+
+
+def update(tables: Tables, loop: LoopRecord) -> SetLeague | None:
+    """Return the command that records the loop's pool, if that has changed."""
+    known = tables.leagues.get(loop.loop_id)
+    league = choose(tables, loop)
+    if league == (None if known is None else known.league):
+        return None
+    return SetLeague(loop.loop_id, loops.revision_of(tables, loop.key, loop), league)
+
+
+def first_league(tables: Tables, op: StartLoop) -> League | None:
+    """Return the pool of an endless loop that is about to start. Its first claims come before the controller."""
+    play = op.order.play
+    loop = LoopRecord(op.loop_id, play.class_key, play.experiment, op.settings, 0, 0, order=op.order, has_opening=True)
+    return choose(tables, loop)
+
+
+def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None = None) -> League | None:
+    """Return the loop's pool, or None if its items get no opponent.
+
+    ``progress`` has ``best`` and ``history`` of a loop with an end, if they are newer than its record's.
+    """
+    work_types = _work_types(tables, loop)
+    if not work_types:
+        return None
+    settings = settings_of(loop)
+    if progress is None:
+        progress = _progress_of(tables, loop)
+    best = progress.get("best") or ""
+    number = generations.number_of(tables, loop.key, sha256_of(best) or b"")
+    first = Member(MemberKind.BEST, best, run=loop.key, generation=number)
+    basis = (loops.revision_of(tables, loop.key, loop), len(_config_of(tables, loop.key).former))
+    known = tables.leagues.get(loop.loop_id)
+    if known is not None and known.league.basis == basis and known.league.members[0].agent == best:
+        earlier = [member for member in known.league.members if member.kind is MemberKind.EARLIER]
+    else:
+        earlier = _earlier_members(tables, first, progress.get("history", ()), settings.league_size)
+    named = [_named_member(tables, loop, name) for name in settings.league or ()]
+    members = [*earlier, *filter(None, named)]
+    return League(work_types, _weighted(tables, loop, first, members, settings.league_share), basis)
+
+
+def with_opponents(tables: Tables, loop: LoopRecord, step: Step) -> Step:
+    """Give an opponent to each of a step's items that takes one."""
+    if loop.is_endless or step.then is None:
+        return step
+    league = choose(tables, loop, step.then["config"])
+    if league is None:
+        return step
+    spawn = list(step.spawn)
+    for work_type in league.work_types:
+        places = [place for place, item in enumerate(spawn) if item["work_type"] == work_type]
+        for number, place in enumerate(places):
+            item = spawn[place]
+            generation, _ = item[ORIGIN_FIELD]
+            turn = generation * len(places) + number
+            spawn[place] = {**item, "config": with_opponent(tables, loop.key, league, item["config"], turn)}
+    return replace(step, spawn=tuple(spawn))
+
+
+def match_opponents(tables: Tables, loop: LoopRecord) -> list[str]:
+    """Return the members that rating games should measure, first those whose newest results are oldest."""
+    league = choose(tables, loop)
+    if league is None:
+        return []
+
+    def newest_generation(agent: str) -> int:
+        return max((score.generation for score in recent_scores(tables, loop, agent)), default=0)
+
+    agents = dict.fromkeys(member.agent for member in league.members[1:] if member.agent)
+    return sorted(agents, key=newest_generation)
+
+
+def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
+    """Those of a registered game's stages that ask for an opponent. Only the settings can tell that of an executor."""
+    if tables.version < LEAGUES_SINCE:
+        return ()
+    settings = settings_of(loop)
+    work_types: Sequence[str] = ()
+    if (game := game_of_variant(tables, loop.class_key)) is not None:
+        work_types = unpacked_map(game.description).get("opponent_types", ())
+    elif settings.league_names and config_of(loop).get("source") == catalog.EXECUTOR:
+        work_types = ("selfplay",)
+    return tuple(each for each in work_types if each != "selfplay" or not settings.games_from)
+
+
+def _progress_of(tables: Tables, loop: LoopRecord) -> Mapping[str, Any]:
+    if not loop.is_endless:
+        return unpacked_map(loop.report)
+    settings = settings_of(loop)
+    has_own_start = loop.has_opening and "model" in settings.given
+    return {"best": settings.model if has_own_start else best_of(tables, loop.key)}
+
+
+def _config_of(tables: Tables, key: str) -> ConfigRecord:
+    return tables.configs.get(key) or ConfigRecord(key)
+
+
+def _earlier_members(tables: Tables, best: Member, history: Sequence[Mapping[str, Any]], size: int) -> list[Member]:
+    """Choose among the best model's ancestors that have been the best, and whose files are therefore kept.
+
+    Each has a fixed rank by its number. So a promotion replaces at most one member, and ever more rarely.
+    """
+    promoted = {sha256_of(entry.get("model")) for entry in history if entry.get("promoted")}
+    were_best: dict[str, set[bytes]] = {}
+    found: dict[bytes, GenerationRecord] = {}
+    for ancestor in _ancestors(tables, best.run, best.generation):
+        if ancestor.key not in were_best:
+            config = _config_of(tables, ancestor.key)
+            were_best[ancestor.key] = {config.model, *config.former}
+        is_abandoned = ancestor.key == best.run and generations.is_abandoned(tables, best.run, ancestor.number)
+        if (ancestor.model in were_best[ancestor.key] or ancestor.model in promoted) and not is_abandoned:
+            found.setdefault(ancestor.model, ancestor)
+    found.pop(sha256_of(best.agent) or b"", None)
+    chosen = heapq.nsmallest(size, found.values(), key=lambda ancestor: spread(ancestor.number))
+    return [
+        Member(MemberKind.EARLIER, ancestor.model.hex(), run=ancestor.key, generation=ancestor.number)
+        for ancestor in sorted(chosen, key=lambda ancestor: -ancestor.number)
+    ]
+
+
+def _ancestors(tables: Tables, key: str, number: int) -> Iterator[GenerationRecord]:
+    """Yield a generation and its ancestors, newest first, also those before a fork within the variant."""
+    variant = key.partition(SEPARATOR)[0]
+    seen = set()
+    while (generation := generations.generation(tables, key, number)) is not None and (key, number) not in seen:
+        yield generation
+        seen.add((key, number))
+        key, number = generation.parent_key or key, generation.parent
+        if generation.parent_key and key.partition(SEPARATOR)[0] != variant:
+            return
+
+
+def _named_member(tables: Tables, loop: LoopRecord, name: str) -> Member | None:
+    """``name`` is as ``api.training.league`` has resolved it. None for an agent that the game no longer has."""
+    if (model := sha256_of(name)) is not None:
+        number = generations.number_of(tables, loop.key, model)
+        return Member(MemberKind.MODEL, name, run=loop.key if number else "", generation=number)
+    if name.partition(SEPARATOR)[0] == loop.class_key:
+        model = _config_of(tables, name).model
+        return Member(MemberKind.RUN, model.hex(), run=name, generation=generations.number_of(tables, name, model))
+    game = game_of_variant(tables, loop.class_key)
+    return Member(MemberKind.AGENT, name) if game is None or name in game.agents else None
+
+
+def _weighted(
+    tables: Tables, loop: LoopRecord, best: Member, members: Sequence[Member], share: float
+) -> tuple[Member, ...]:
+    """Divide ``share`` among the members that can play. The best model comes first, and has the rest."""
+    players = players_of(loop.class_key)
+    priorities = []
+    for member in members:
+        total = sum_scores(recent_scores(tables, loop, member.agent))
+        # One even game on top keeps a few results from deciding too much.
+        priorities.append(priority(score_among(total, players, even_games=1)) if member.agent else 0.0)
+    scale = share * WEIGHT / sum(priorities) if any(priorities) else 0.0
+    weighted = [replace(member, weight=round(scale * own)) for member, own in zip(members, priorities, strict=True)]
+    return (replace(best, weight=round(WEIGHT * (1 - share)) if any(priorities) else WEIGHT), *weighted)

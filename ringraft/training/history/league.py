@@ -1,0 +1,58 @@
+"""A loop's pool of opponents with its recent scores, as the controller reads them and as the API shows them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ringraft.games.description import players_of
+from ringraft.responses.league import LeagueMember
+from ringraft.state.records import LoopRecord, MemberKind, Score
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.league import POINT
+from ringraft.training.ratings.statistics import between_two
+
+DIGITS: Final = 4
+
+
+def recent_scores(tables: Tables, loop: LoopRecord, agent: str) -> list[Score]:
+    """Return the newest scores of the loop's best models against an agent, without those that a rollback has left."""
+    record = tables.leagues.get(loop.loop_id)
+    rivalries = () if record is None else record.rivalries
+    scores = next((rivalry.scores for rivalry in rivalries if rivalry.opponent == agent), ())
+    return [score for score in scores if not generations.is_abandoned(tables, loop.key, score.generation)]
+
+
+def sum_scores(scores: Sequence[Score]) -> Score:
+    newest = max((score.generation for score in scores), default=0)
+    return Score(newest, sum(score.points for score in scores), sum(score.games for score in scores))
+
+
+def score_among(total: Score, players: int, *, even_games: int = 0) -> float:
+    """Return a score on the scale on which 0.5 is even, after ``even_games`` more games with an even result."""
+    points = total.points / POINT + even_games / players
+    return between_two(points / (total.games + even_games), players)
+
+
+def league_view(tables: Tables, loop: LoopRecord) -> list[LeagueMember] | None:
+    """Return None if the loop's items get no opponent."""
+    record = tables.leagues.get(loop.loop_id)
+    if record is None:
+        return None
+    weights = sum(member.weight for member in record.league.members) or 1
+    rows: list[LeagueMember] = []
+    for member in record.league.members:
+        total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member.agent))
+        rows.append(
+            {
+                "kind": member.kind.value,
+                "agent": member.agent or None,
+                "run": member.run or None,
+                "generation": member.generation or None,
+                "share": round(member.weight / weights, DIGITS),
+                "score": round(score_among(total, players_of(loop.class_key)), DIGITS) if total.games else None,
+                "games": total.games,
+            }
+        )
+    return rows
