@@ -322,7 +322,7 @@ class LoopSettings:
             "The share of items whose `{opponent}` is from the pool. The others get the best model. "
             "Default: {default}.",
         ),
-        default=0.5,
+        default=0.4,
         traits=LEARNING,
         unused_in=(),
         affects=(Stage.SELFPLAY,),

@@ -10,6 +10,7 @@ A loop with an end chooses at each step, from results that the step has waited f
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -31,15 +32,19 @@ from ringraft.training.planners.steps import Step
 
 WEIGHT: Final = 1_000_000
 """The sum of a pool's weights, but for rounding."""
-BEATEN_PRIORITY: Final = 0.05
-"""That of a member which the model always beats, so that the model does not forget how."""
-WINNER_PRIORITY: Final = 0.5
-"""That of a member which always wins. In a circle, it is what the model has forgotten."""
+HALVING_SCORE: Final = 0.05
+"""A member's weight halves with this much more score against it. With twice as much, circles last longer."""
+FIXED_KINDS: Final = (MemberKind.AGENT, MemberKind.MODEL)
 
 
-def priority(score: float) -> float:
-    """Return how much the model can learn from a member, from its score against it: 1 at an even score."""
-    return max(4 * score * (1 - score), BEATEN_PRIORITY if score > 0.5 else WINNER_PRIORITY)
+def priority(kind: MemberKind, score: float) -> float:
+    """Return how much the model can learn from a member, from its score against it: 1 at an even score.
+
+    A learner that beats the model has found something that the model lacks or has forgotten, and weighs more still.
+    Without that, a gradient trainer spirals outward in a circle. A fixed member that beats it may just be out of reach.
+    """
+    lead = abs(score - 0.5) if kind in FIXED_KINDS else score - 0.5
+    return math.pow(0.5, lead / HALVING_SCORE)
 
 
 def update(tables: Tables, loop: LoopRecord) -> SetLeague | None:
@@ -195,7 +200,8 @@ def _weighted(
     for member in members:
         total = sum_scores(recent_scores(tables, loop, member.agent))
         # One even game on top keeps a few results from deciding too much.
-        priorities.append(priority(score_among(total, players, even_games=1)) if member.agent else 0.0)
+        score = score_among(total, players, even_games=1)
+        priorities.append(priority(member.kind, score) if member.agent else 0.0)
     scale = share * WEIGHT / sum(priorities) if any(priorities) else 0.0
     weighted = [replace(member, weight=round(scale * own)) for member, own in zip(members, priorities, strict=True)]
     return (replace(best, weight=round(WEIGHT * (1 - share)) if any(priorities) else WEIGHT), *weighted)

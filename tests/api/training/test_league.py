@@ -85,7 +85,7 @@ async def run(tmp_path):
 
 @both_kinds
 async def test_half_of_the_items_play_earlier_models_of_a_pool_that_changes_slowly(run, kind):
-    await run.begin(kind, league_size=3)
+    await run.begin(kind, league_size=3, league_share=0.5)
     pools = []
     for generation in range(1, 10):
         await run.reach(generation)
@@ -111,9 +111,18 @@ async def test_the_weights_follow_the_matches_against_each_member(run, kind, pla
     run.scores = {"random": 1.0, "greedy": 0.0}
     await run.reach(8, key)
     best, earlier, beaten, winner = await run.pool()
-    assert (best["share"], earlier["score"], beaten["score"], winner["score"]) == (0.5, 0.5, 1.0, 0.0)
-    assert 0 < 10 * beaten["share"] < earlier["share"] == pytest.approx(2 * winner["share"], abs=0.001)
-    assert 32 <= winner["games"] < 64
+    assert (best["share"], earlier["score"], beaten["score"], winner["score"]) == (0.6, 0.5, 1.0, 0.0)
+    assert 0 < 100 * (beaten["share"] + winner["share"]) < earlier["share"] and 32 <= winner["games"] < 64
+
+
+@both_kinds
+async def test_an_earlier_model_that_beats_the_best_one_weighs_most(run, kind):
+    await run.begin(kind)
+    await run.reach(1)
+    run.scores = {run.model(1): 0.25}
+    await run.reach(5)
+    shares = {member["generation"]: member["share"] for member in await run.pool()}
+    assert shares[1] > 10 * shares[2] == 10 * shares[3] > 0
 
 
 async def test_claims_give_each_member_its_share_from_the_first_one_on(run):
