@@ -75,6 +75,8 @@ class Description:
     """Whether an opening follows from the seed and the game's number alone, so that items can share it."""
     gate: bool = True
     """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
+    takes_simulations: bool = False
+    """Whether game.yaml lets the players of a match be ``MODEL@SIMULATIONS``, which ``is_agent`` does not cover."""
     trainer_plays: bool = False
     """Whether the game has no self-play, because its trainer plays its own games."""
     opponent_types: tuple[str, ...] = ()

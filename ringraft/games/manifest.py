@@ -61,18 +61,20 @@ NUMBER: Final = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]{0,30}|\.[0-9]{1,30})([eE]
 WINDOW: Final = ("files", "files_dir", "files_list")
 TOTALS: Final = ("total_games", "total_rows")
 PATTERNS_MAX: Final = 64
+SIMULATIONS: Final = {role: f"{role}_simulations" for role in ("candidate", "opponent", "agents")}
+"""For each placeholder of a match's players, the one that has their search budgets."""
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE),
     "train": ("model", "opponent", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
-    "match": ("candidate", "opponent", "agents", "num_games", "first_game", *_EVERYWHERE),
+    "match": (*SIMULATIONS, *SIMULATIONS.values(), "num_games", "first_game", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
 }
 """The stages, and the placeholders that each has besides ``params.NAME``."""
 LEAGUE_STAGES: Final = ("selfplay", "train")
 """The stages whose ``{opponent}`` comes from a loop's league."""
 NO_OPPONENT: Final = f"add {{opponent}} to the command of selfplay or train in {FILE_NAME}, or 'opponent: true' if warm"
-LISTS: Final = ("files", "agents")
+LISTS: Final = ("files", "agents", SIMULATIONS["agents"])
 """Placeholders that become several arguments."""
 PER_ITEM: Final = ("seed", "first_game", "out", *WINDOW, *TOTALS, "weights")
 """Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
@@ -125,6 +127,11 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
         ),
     },
     "train": {"opponent": _OPPONENT},
+    "match": {
+        "simulations": Field(
+            _PARAMETER, "The parameter with a player's search budget, which `MODEL@800` overrides for one player."
+        )
+    },
     "tune": {
         "weights": Field(
             Array(Number(-sys.float_info.max, sys.float_info.max), VALUES_MAX, 1),
@@ -234,6 +241,8 @@ class Stage:
     """
     data: tuple[str, ...] = ()
     """For ``selfplay``: patterns of the files that go to trainings. Empty means all."""
+    simulations: str | None = None
+    """For ``match``: the parameter that ``MODEL@800`` overrides for one player. None if it takes no such agents."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,9 +313,10 @@ class Manifest:
 
     @property
     def needs_release_6(self) -> bool:
-        """Whether it has a league, or a default for a setting that workers of release 0.5 refuse."""
+        """Whether it has a field, a placeholder or a loop's setting that workers of release 0.5 refuse."""
         has_new_setting = any(SETTINGS[name].since >= RELEASE_6_VERSION for name in self.loop or ())
-        return has_new_setting or bool(self.opponent_stages)
+        has_simulations = any(stage.simulations for stage in self.stages.values())
+        return has_new_setting or has_simulations or bool(self.opponent_stages)
 
     @property
     def has_state(self) -> bool:
@@ -392,7 +402,10 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
         if name in LEAGUE_STAGES and not fields.get("opponent"):
             offered.remove("opponent")
-        placeholders |= offered
+        unasked = (field for role, field in SIMULATIONS.items() if role not in offered or "simulations" not in fields)
+        placeholders |= offered - set(unasked)
+    if "simulations" in fields:
+        placeholders.add(f"params.{fields['simulations']}")
     needs = {key: need for key, need in fields.get("requirements", {}).items() if key != "labels" or need}
     return Stage(
         command=command,
@@ -405,6 +418,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         max_attempts=fields.get("max_attempts"),
         weights=tuple(map(float, fields["weights"])) if "weights" in fields else None,
         data=tuple(fields.get("data", ())),
+        simulations=fields.get("simulations"),
     )
 
 
@@ -465,6 +479,7 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     yield from _board_faults(game)
     yield from _league_faults(game)
     params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
+    yield from _simulations_faults(_map_at(game, "match"), params)
     patterns = _map_at(game, "selfplay").get("data")
     for pattern in patterns if isinstance(patterns, list) else ():
         if isinstance(pattern, str) and (fault := _pattern_fault(pattern)):
@@ -515,6 +530,25 @@ def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if not any("opponent" in stage or _names_opponent(stage) for stage in stages.values()):
         for name in LoopSettings.of(_map_at(game, "loop")).league_names:
             yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
+
+
+def _simulations_faults(match: Mapping[str, Any], params: Collection[str]) -> Iterator[tuple[str, str]]:
+    try:
+        used = {name for argument in _command(match.get("command", "true")) for name in commands.placeholders(argument)}
+    except ValueError:
+        return  # The command has a fault of its own.
+    parameter = match.get("simulations")
+    if parameter is None:
+        for name in sorted(used.intersection(SIMULATIONS.values())):
+            yield "match.command", f"{{{name}}} has no default; name its parameter under match: 'simulations: NAME'"
+    elif isinstance(parameter, str) and parameter not in params:
+        yield "match.simulations", f"is {shown(parameter)}; write the name of a parameter that is declared under params"
+    elif match.get("warm") is not True:
+        roles = ("agents",) if "agents" in used else ("candidate", "opponent")
+        if missing := [f"{{{SIMULATIONS[role]}}}" for role in roles if SIMULATIONS[role] not in used]:
+            yield "match.simulations", f"has no effect; add {' and '.join(missing)} to match.command"
+        if "agents" not in used and SIMULATIONS["agents"] in used:
+            yield "match.command", f"{{{SIMULATIONS['agents']}}} belongs to {{agents}}; add that, or leave it out"
 
 
 def _names_opponent(stage: Mapping[str, Any]) -> bool:

@@ -16,12 +16,12 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ringraft.base import packed_directory, schema
+from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
 from ringraft.games import command, manifest, unread
 from ringraft.games.description import why_fixed
-from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
+from ringraft.games.manifest import FILE_NAME, SIMULATIONS, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.state.training.boards import BOARD_SEPARATOR
@@ -225,6 +225,25 @@ class _Item:
             raise ArgumentError(f"{name!r} is neither a model's SHA-256 nor an agent of {self.game.name}; {fix}")
         return name
 
+    def simulations(self, name: str) -> str:
+        """A player's search budget in a match: that of ``MODEL@800``, or else the parameter's value."""
+        if (model := unread.MODEL.fullmatch(name)) and model[2]:
+            return model[2].removeprefix("@")
+        return _text({**self.game.spelled_params, **self.config.get("params", {})}[self.stage.simulations])
+
+    def match_players(self, candidate: str, opponent: str, seats: Sequence[str] = ()) -> dict[str, str | Sequence[str]]:
+        """The values of the placeholders for a match's agents."""
+        values: dict[str, str | Sequence[str]] = {}
+        for role, name in (("candidate", candidate), ("opponent", opponent)):
+            values[role] = self.player(name)
+            if self.stage.simulations:
+                values[SIMULATIONS[role]] = self.simulations(name)
+        if seats:
+            values["agents"] = [self.player(name) for name in seats]
+            if self.stage.simulations:
+                values[SIMULATIONS["agents"]] = [self.simulations(name) for name in seats]
+        return values
+
     def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Steps[Run]:
         """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
@@ -243,6 +262,7 @@ class _Item:
         if self.stage.warm:
             request = {key: value for key, value in common.items() if "." not in key}
             request |= {key: json.loads(str(each)) if key in NUMERIC else each for key, each in values.items()}
+            request |= {key: _as_numbers(values[key]) for key in SIMULATIONS.values() if key in values}
             request |= {"params": {**self.game.params, **overrides}, "output_dir": str(out)}
         else:
             variables["RINGRAFT_OUTPUT_DIR"] = str(out)
@@ -253,15 +273,15 @@ class _Item:
     def match(self, candidate: str, opponent: str, games: int) -> Result:
         """Run a match command that takes a candidate and an opponent, and assigns their seats itself."""
         numbers = {"num_games": str(games), "first_game": str(self.first_game)}
-        run = yield from self.call({"candidate": candidate, "opponent": opponent, **numbers})
+        run = yield from self.call({**self.match_players(candidate, opponent), **numbers})
         return run.counts(games if "num_games" in self.stage.placeholders else None, self.players)
 
     def game_of(self, seats: Sequence[str], number: int, out: Path | None = None) -> Steps[Run]:
         """Play the game with this number, with a match command that takes the agents of all seats as ``{agents}``."""
         own_seat, seed = number % self.players, (self.seed + number - self.first_game) % SEED_LIMIT
-        pair = {"candidate": seats[own_seat], "opponent": seats[own_seat - 1]}
+        players = self.match_players(seats[own_seat], seats[own_seat - 1], seats)
         numbers = {"num_games": "1", "first_game": str(number), "seed": str(seed)}
-        return (yield from self.call({"agents": seats, **numbers, **pair}, out))
+        return (yield from self.call({**players, **numbers}, out))
 
 
 def _selfplay(item: _Item) -> Result:
@@ -355,7 +375,7 @@ def _fitting(files: Sequence[Path], note: Note, *, may_cut: bool) -> list[Path]:
 
 def _evaluation(item: _Item) -> Result:
     names = {key: item.config[key] for key in ("candidate", "opponent")}
-    candidate, opponent = map(item.player, names.values())
+    candidate, opponent = names.values()
     if "agents" in item.stage.placeholders:
         result = yield from _rotate_seats(item, candidate, opponent)
     else:
@@ -389,19 +409,18 @@ def _tournament(item: _Item) -> Result:
     names = list(item.config["seats"])
     if len(names) != item.players:
         raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
-    seats = [item.player(name) for name in names]
     if "agents" in item.stage.placeholders:
-        run = yield from item.game_of(seats, item.first_game)
+        run = yield from item.game_of(names, item.first_game)
         if run.is_void():
             raise WrongResult(VOID_MATCH)
         result = run.points(item.players)
-    elif len(seats) == 2:
-        result = yield from item.match(seats[0], seats[1], 1)
+    elif len(names) == 2:
+        result = yield from item.match(names[0], names[1], 1)
         if not result["games"]:
             raise WrongResult(VOID_MATCH)
         result["points"] = winners_share([result["wins"], result["losses"]])
     else:
-        raise ArgumentError(f"a tournament of {len(seats)} players needs {{agents}} in match.command of {FILE_NAME}")
+        raise ArgumentError(f"a tournament of {len(names)} players needs {{agents}} in match.command of {FILE_NAME}")
     return result | {"seats": names, "match": item.config.get("match", 0)}
 
 
@@ -424,6 +443,10 @@ def _text(value: Any) -> str:
     if isinstance(value, str):
         return value
     return "" if value is None else json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+
+
+def _as_numbers(value: str | Sequence[str]) -> Any:
+    return as_typed.number(value) if isinstance(value, str) else [as_typed.number(each) for each in value]
 
 
 def _derived(*parts: object) -> int:

@@ -405,3 +405,27 @@ def test_a_train_stage_that_diverges_is_retried(task, script):
 
 def test_other_stages_may_report_such_a_loss(task):
     assert run(task("selfplay", """echo g > "$out/g"; echo '{"loss": nan}'""")).result["loss"] == "nan"
+
+
+def test_each_player_of_a_match_gets_its_own_search_budget(task):
+    budgets = ["{candidate_simulations}", "{opponent_simulations}"]
+    game = {"params": {"visits": 16}, "match": {"simulations": "visits"}}
+    config = {"candidate": f"{A}@800", "opponent": A, "num_games": 1, "params": {"visits": 5}}
+    made = task(
+        "evaluation",
+        RECORD + """; echo '{"wins": 1, "draws": 0, "losses": 0}'""",
+        "{candidate}",
+        *budgets,
+        config=config,
+        **game,
+    )
+    assert run(made).result["candidate"] == f"{A}@800"
+    assert lines(made) == [str(made.inputs[A]), "800", "5"]
+
+    game = {"params": {"visits": 16}, "match": {"simulations": "visits"}, "players": [3]}
+    script = RECORD + """; echo '{"points": [1, 0, 0]}'"""
+    made = task(
+        "tournament", script, "{agents_simulations}", "{agents}", config={"seats": ["random", f"{B}@9", A]}, **game
+    )
+    run(made)
+    assert lines(made)[:3] == ["16", "9", "16"]

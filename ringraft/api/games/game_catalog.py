@@ -20,6 +20,9 @@ from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, game_name
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.games import has_own_executor, offered_games
 from ringraft.training import catalog
+from ringraft.training.ratings.results import model_of
+
+NO_SIMULATIONS = "only a match takes that, once game.yaml has match.simulations; add that field, or leave it out"
 
 
 def description(manifest: Manifest) -> bytes:
@@ -35,6 +38,8 @@ def description(manifest: Manifest) -> bytes:
         value["state_with_model"] = True
     if (play := manifest.stages.get("selfplay")) is not None and not play.warm:
         value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
+    if match is not None and match.simulations:
+        value["takes_simulations"] = True
     if manifest.trainer_plays:
         value["trainer_plays"] = True
     if stages := manifest.opponent_stages:
@@ -70,6 +75,7 @@ def registered(record: GameRecord, name: str = "") -> Description:
     )
     if value.get("trainer_plays"):
         game = replace(game, trainer_plays=True, plan_fields={**game.plan_fields, "trainer_plays": True})
+    game = replace(game, takes_simulations=value.get("takes_simulations", False))
     game = replace(game, opponent_types=tuple(value.get("opponent_types", ())))
     return replace(game, loop_defaults=value.get("loop", {}), boards=boards)
 
@@ -183,7 +189,13 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
     for member in ("candidate", "opponent", "opponents", "agents", "seats"):
         value = config.get(member)
         for agent in value if isinstance(value, list) else [value]:
-            if isinstance(agent, str) and not game.is_agent(agent):
+            if not isinstance(agent, str) or game.is_agent(agent):
+                continue
+            model, simulations = model_of(agent)
+            if simulations and game.is_agent(model or ""):
+                if not game.takes_simulations or not set(work_types).isdisjoint(OPPONENT_TYPES):
+                    faults.append(Fault(f"{at}/{member}", f"has @{simulations}, but {NO_SIMULATIONS}"))
+            else:
                 otherwise = f"give a model's full SHA-256, or one of {', '.join(game.agents)}"
                 hint = catalog.hint(agent, game.agents, otherwise)
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {hint}"))
