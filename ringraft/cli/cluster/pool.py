@@ -14,6 +14,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_params, games_option, param_option
 from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, render
+from ringraft.cli.support.quantity import Quantity, fraction, money
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
@@ -55,12 +56,6 @@ def _read(path: Path) -> dict[str, Any]:
         raise CommandFailed(ExitCode.USAGE, "\n".join(f"{path}: {fault}" for fault in error.faults)) from None
 
 
-def _money(amount: float | None) -> str | None:
-    from ringraft.pools.document import dollars
-
-    return None if amount is None else dollars(amount)
-
-
 def _sentence(told: Answer) -> str:
     return "; ".join(part for part in (told["detail"], told["fix"]) if part)
 
@@ -95,13 +90,17 @@ async def offers(target: Target, path: Path) -> int:
     return ExitCode.ERROR
 
 
+def _price(dollars: float) -> Quantity:
+    return Quantity.of(f"${dollars:.3f}", dollars=dollars)
+
+
 def _whole(amount: float | None) -> int | None:
     return None if amount is None else round(amount)
 
 
 OFFERS = Rows("items", {
     "OFFER": "id", "GPUS": lambda one: f"{one['gpu_count']} x {one['gpu'] or 'any'}",
-    "PER HOUR#": lambda one: f"${one['price_per_hour']:.3f}", "IN LIMIT": lambda one: bool(one["is_within_limit"]),
+    "PER HOUR#": lambda one: _price(one["price_per_hour"]), "IN LIMIT": lambda one: bool(one["is_within_limit"]),
     "?VRAM GB#": lambda one: _whole(one["vram_gb"]), "?CPUS#": lambda one: _whole(one["cpus"]),
     "?RAM GB#": lambda one: _whole(one["memory_gb"]), "?HOST": "host", "?WHERE": "location",
 })  # fmt: skip
@@ -161,7 +160,7 @@ def _print_trial(report: Answer) -> None:
         ("result", f"failed at {failed[0]}" if failed else "passed"),
         ("skipped", skipped),
         *((name, f"{rate:,.0f}") for name, rate in rates if rate is not None),
-        ("cost", f"about {_money(report['spend'])}" if report["spend"] else "nothing"),
+        ("cost", f"about {money(report['spend'])}" if report["spend"] else "nothing"),
     ]
     print_fields(fields, whole=True)
 
@@ -205,8 +204,9 @@ async def _first_problems(pools: Pools, name: str) -> list[str]:
 
 def _print_pools(found: Answer) -> None:
     rows = [
-        (one["name"], one["provider"], one["state"], one["gpu"], f"{one['machine_count']} of {one['machines_max']}",
-         _money(one["price_per_hour"]), _money(one["spend"]), _money(one["budget"]),
+        (one["name"], one["provider"], one["state"], one["gpu"],
+         fraction(one["machine_count"], one["machines_max"], " of "),
+         money(one["price_per_hour"]), money(one["spend"]), money(one["budget"]),
          one["not_growing"] and one["not_growing"]["detail"])
         for one in found["items"]
     ]  # fmt: skip
@@ -219,8 +219,8 @@ def _print_pool(found: Answer) -> None:
     if machines := [*found["machines"], *found["ended"][:ENDED_SHOWN]]:
         echo()
         rows = [
-            (one["node_id"], one["state"], age(one["changed_at"]), one["items"], _money(one["price_per_hour"]),
-             one.get("games_per_dollar"), _money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"],
+            (one["node_id"], one["state"], age(one["changed_at"]), one["items"], money(one["price_per_hour"]),
+             one.get("games_per_dollar"), money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"],
              one["host"], ago(one["requested_at"]), one["detail"])
             for one in machines
         ]  # fmt: skip
@@ -243,8 +243,8 @@ def _fields(found: Answer) -> list[tuple[str, Any]]:
         ("pool", f"{found['name']} ({found['provider']}{gpus})"),
         ("state", found["state"]),
         ("machines", f"{counts}; from {found['machines_min']} to {found['machines_max']}"),
-        ("price", limit and f"{_money(found['price_per_hour'])} an hour; at most {_money(limit)} for one machine"),
-        ("spend", limit and f"{_money(found['spend'])}; budget {_money(budget) or 'none'}"),
+        ("price", limit and f"{money(found['price_per_hour'])} an hour; at most {money(limit)} for one machine"),
+        ("spend", limit and f"{money(found['spend'])}; budget {money(budget) or 'none'}"),
         ("traffic", traffic_text(found.get("traffic"))),
         ("growing", "yes") if why is None else ("not growing", _sentence(why)),
         *(("problem", _sentence(one)) for one in others),
@@ -288,7 +288,7 @@ async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
     if force and left:
         echo_err(f"warning: delete at the provider: {', '.join(one['label'] for one in left)}")
     busy = f"is giving back {plural(len(left), 'machine')}; see ringraft pool show {name}"
-    gone = f"is removed; it has spent about {_money(spend)}" if spend else "is removed"
+    gone = f"is removed; it has spent about {money(spend)}" if spend else "is removed"
     render({**done, "spend": spend}, f"pool {done['name']} {gone if done['status'] == 'removed' else busy}")
 
 

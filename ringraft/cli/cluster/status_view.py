@@ -13,6 +13,7 @@ from rich.text import Text
 from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
+from ringraft.cli.support.quantity import Quantity, money
 from ringraft.cli.support.reasons import NODE_STATES
 from ringraft.cli.support.tables import Table
 from ringraft.problems.problem import some_of_each_kind
@@ -132,7 +133,7 @@ def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:
             continue
         role = "leader" if row["node_id"] == cluster["leader_id"] else row["role"]
         sync = own.get("sync_p99_ms")
-        shown = None if sync is None else f"{sync:.1f} ms"
+        shown = None if sync is None else Quantity.of(f"{sync:.1f} ms", seconds=sync / 1000)
         yield name, role, own.get("term"), row["applied_index"], row["behind"], shown, contact, own.get("version")
 
 
@@ -179,15 +180,14 @@ def _gpu_reports(peer: Answer) -> list[Answer]:
 
 def pools(found: Sequence[Answer]) -> Iterator[tuple[Any, ...]]:
     """A row for each pool, the most expensive per hour first."""
-    from ringraft.pools.document import dollars
 
     def sums(some: Sequence[Answer]) -> tuple[Any, ...]:
         count, price, spend = (sum(one[name] for one in some) for name in ("machine_count", "price_per_hour", "spend"))
-        return count, dollars(price), dollars(spend)
+        return count, money(price), money(spend)
 
     ordered = sorted(found, key=lambda one: (-one["price_per_hour"], one["name"]))
     for one in ordered[:POOLS_SHOWN]:
-        yield one["name"], one["state"], *sums([one]), None if one["budget"] is None else dollars(one["budget"])
+        yield one["name"], one["state"], *sums([one]), money(one["budget"])
     if rest := ordered[POOLS_SHOWN:]:
         yield plural(len(rest), "more pool"), None, *sums(rest), None
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ringraft.cli.support.output import echo, echo_err, format_duration, render
+from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ def survey_row(result: Result) -> tuple[str, ...]:
         str(body["role"]) if body else "-",
         facts["current"] or "-",
         (format_duration(body["uptime_s"]) if body else None) or "-",
-        f"{facts['disk_percent']:.0f} %",
+        Quantity.of(f"{facts['disk_percent']:.0f} %", percent=facts["disk_percent"]),
         nat(facts),
         "yes" if facts["is_container"] else "no",
         str(facts["advice"]),

@@ -24,6 +24,7 @@ from ringraft.cli.support.output import (
     print_fields,
     print_ids,
 )
+from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
@@ -203,7 +204,7 @@ def attempts(item: Item) -> str:
     made = item["attempt"] + bool(item.get("lease"))
     if item["state"] in FINAL and item.get("history") and item["history"][-1]["outcome"] in ("completed", "cancelled"):
         made = item["history"][-1]["attempt"]
-    return f"{made}/{item['max_attempts']}"
+    return fraction(made, item["max_attempts"])
 
 
 def node_of(item: Item) -> str | None:

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from ringraft.cli.support.quantity import Quantity
+
 if TYPE_CHECKING:
     from rich.console import Console
     from rich.progress import Progress
@@ -302,11 +304,11 @@ def format_duration(seconds: float | None) -> str | None:
         return None
     seconds = max(seconds, 0.0)
     if seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
+        return Quantity.of(f"{seconds * 1000:.0f} ms", seconds=seconds)
     for limit, unit, size in ((120, "s", 1), (7200, "min", 60), (172_800, "h", 3600)):
         if seconds < limit:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds / 86_400:.0f} d"
+            return Quantity.of(f"{seconds / size:.0f} {unit}", seconds=seconds)
+    return Quantity.of(f"{seconds / 86_400:.0f} d", seconds=seconds)
 
 
 def plural(number: int, noun: str) -> str:

@@ -39,6 +39,7 @@ from ringraft.cli.support.output import (
     stdout_console,
     wants_everything,
 )
+from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.spreadsheet import plain_number, print_csv
 
 if TYPE_CHECKING:
@@ -153,11 +154,19 @@ class Table:
         return {column: column.width_at(text_width) for column in self._columns if column in shown}
 
     def _print_csv(self) -> None:
-        rows = (
+        """The numbers of quantities come last, so that the table's own columns keep their places."""
+        headings = [column.heading for column in self._columns]
+        rows = [
             [plain_number(row[index]) if column.is_number else row[index] for index, column in enumerate(self._columns)]
             for row in self._rows
-        )
-        print_csv([column.heading for column in self._columns], rows)
+        ]
+        for index, column in enumerate(self._columns):
+            numbers = [row[index].numbers if isinstance(row[index], Quantity) else {} for row in self._rows]
+            for name in dict.fromkeys(name for of_row in numbers for name in of_row):
+                headings.append(f"{column.heading} {name.upper().replace('_', ' ')}")
+                for row, of_row in zip(rows, numbers, strict=True):
+                    row.append(of_row.get(name))
+        print_csv(headings, rows)
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[Segment]:
         from rich.segment import Segment

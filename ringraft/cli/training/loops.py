@@ -16,6 +16,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import ago, echo, format_duration, plural, render, wants_csv
+from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Commands, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
@@ -84,7 +85,7 @@ def _finished(report: Report) -> int:
 
 
 def _generations(report: Report, between: str = "/") -> str:
-    return str(_finished(report)) + (f"{between}{report['generations']}" if report.get("generations") else "")
+    return fraction(_finished(report), report.get("generations") or None, between)
 
 
 def _advance(report: Report) -> tuple[int, int | None, str]:

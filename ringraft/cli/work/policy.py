@@ -7,6 +7,7 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, render, wants_ids
+from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows
 from ringraft.cli.support.tables import print_table
@@ -136,8 +137,8 @@ def _number(name: str, word: str) -> int | None:
     return None if word == "none" else int(word)
 
 
-def _limit_text(value: int | None) -> str | int:
-    return "none" if value is None else value
+def _limit_text(value: int | None) -> Quantity:
+    return Quantity.of("none" if value is None else str(value), limit=value)
 
 
 quarantine = commands.read(
