@@ -8,8 +8,9 @@ from dataclasses import replace
 from docs.tables.render import fields, limits, size
 from ringraft.api.training import experiments, file_names, loops, plans
 from ringraft.archive import search
-from ringraft.base import bundle
+from ringraft.base import bundle, rows
 from ringraft.base.schema import Field, Object
+from ringraft.cli.training import result_files
 from ringraft.duties.notify import delivery
 from ringraft.games import document, manifest, viewer
 from ringraft.games.loop_settings import SETTINGS
@@ -17,6 +18,7 @@ from ringraft.state.cluster.decide import distrust
 from ringraft.state.notices import decide as notices
 from ringraft.state.training import datasets, play_stats, volumes
 from ringraft.state.training.decide import (
+    agent_name,
     campaign,
     change,
     cost,
@@ -116,6 +118,11 @@ MATCHES = {
         f"{result_exclusion.RULES_MAX:,}, and {result_exclusion.BROAD_RULES_MAX} of them without `--item`"
     ),
     "Variants with such exclusions": f"{result_exclusion.VARIANTS_MAX}",
+    "Names of a variant's models": f"{agent_name.NAMES_MAX:,}, in {agent_name.VARIANTS_MAX} variants",
+    "A file for `elo import`": (
+        f"{result_files.RESULTS_MAX:,} games or {result_files.FILE_BYTES_MAX >> 20} MiB of PGN; "
+        f"{rows.ROWS_MAX:,} rows of CSV"
+    ),
     "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
     "Agents of a tournament": f"{pairing.AGENTS_MAX}",
     "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",

@@ -49,6 +49,7 @@ from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
 from ringraft.api.training import (
+    agent_names,
     datasets,
     elo,
     experiments,
@@ -64,6 +65,7 @@ from ringraft.api.training import (
     priorities,
     progress,
     result_exclusions,
+    result_imports,
 )
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
@@ -125,6 +127,8 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *loops.routes(),
         *elo.routes(),
         *result_exclusions.routes(),
+        *result_imports.routes(),
+        *agent_names.routes(),
         *admin.routes(),
         *config.routes(),
         *tokens.routes(),

@@ -31,6 +31,7 @@ BINARY: Final = {
     b"PK\x03\x04": "a workbook or a zip archive",
     b"\xd0\xcf\x11\xe0": "an Excel workbook",
     b"\x1f\x8b": "compressed with gzip",
+    b"\x28\xb5\x2f\xfd": "compressed with zstd",
     b"{\\rtf": "rich text",
 }
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=([,;\t|])"?[,;\t|]*\n', re.IGNORECASE)
@@ -81,14 +82,23 @@ def read_rows(path: str | Path, *, commas: Commas | None = None) -> Rows:
     ``commas`` says what a cell such as ``0,5`` means: the number 0.5, or that text. Without it, a file that is
     separated by semicolons or tabs and has such a column is refused.
     """
-    table = Rows("standard input" if str(path) == "-" else str(path))
+    name = "standard input" if str(path) == "-" else str(path)
     try:
         if str(path) == "-":
             data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
         else:
             with Path(path).open("rb") as file:
                 data = file.read(FILE_BYTES_MAX + 1)
-        text, suffix = _decode(data, table), Path(path).suffix.lower()
+    except OSError as error:
+        raise RowsError(f"{name}: cannot be read: {error.strerror}") from None
+    return parse_rows(data, name, commas=commas)
+
+
+def parse_rows(data: bytes, name: str, *, commas: Commas | None = None) -> Rows:
+    """Like ``read_rows``, for the content of the file ``name``. Raises RowsError."""
+    table = Rows(name)
+    try:
+        text, suffix = _decode(data, table), Path(name).suffix.lower()
         start = text[_skip(text, 0) :]
         is_json = suffix in (".jsonl", ".ndjson", ".json") or re.match(r'(\[\s*)?\{\s*["}]', start) is not None
         table.is_csv = not is_json
@@ -99,8 +109,6 @@ def read_rows(path: str | Path, *, commas: Commas | None = None) -> Rows:
             table.lines.append(line)
         if not table.rows:
             raise RowsError("has no rows" + ("; a CSV file needs a header and a row below it" if table.is_csv else ""))
-    except OSError as error:
-        raise RowsError(f"{table.name}: cannot be read: {error.strerror}") from None
     except RowsError as error:
         raise RowsError(f"{table.name}: {error}") from None
     table.warnings = [f"{table.name}: {warning}" for warning in table.warnings]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
-    from ringraft.responses import generations, matrix, parts, ratings, result_exclusions, training
+    from ringraft.responses import generations, matrix, parts, players, ratings, result_exclusions, training
 
 
 class Ratings(Subject):
@@ -29,6 +29,10 @@ class Ratings(Subject):
     ) -> parts.Page[ratings.RatedResult]:
         """One page of game results, newest first."""
         return await self._get("/elo/history", config=config, limit=limit, cursor=cursor)
+
+    async def results(self, config: str | None = None) -> list[ratings.RatedResult]:
+        """Every page of ``history``."""
+        return await self._all("/elo/history", config=config)
 
     async def workers(self, config: str | None = None) -> ratings.MatchWorkers:
         """The distrusted workers and the outliers, whose results are ``set_aside``."""
@@ -71,6 +75,17 @@ class Ratings(Subject):
     async def record(self, board_type: str, *, key: str | None = None, **fields: Any) -> ratings.ResultRecorded:
         """Record games that were played elsewhere. The fields are those of ``POST /elo/result``."""
         return await self._write("/elo/result", given(board_type=board_type, **fields), key)
+
+    async def import_results(
+        self, config: str, import_id: str, results: Sequence[Json], *, key: str | None = None, **fields: Any
+    ) -> players.ResultsImported:
+        """Record one batch of results from elsewhere. The fields are those of ``POST /elo/import``."""
+        body = given(config=config, import_id=import_id, results=list(results), **fields)
+        return await self._write("/elo/import", body, key)
+
+    async def name(self, config: str, agent: str, name: str | None, *, key: str | None = None) -> players.AgentNamed:
+        """Give a model the name under which its variant shows it. None removes the name."""
+        return await self._write("/elo/name", {"config": config, "agent": agent, "name": name}, key)
 
     async def exclude(self, config: str, *, key: str | None = None, **fields: Any) -> result_exclusions.ResultsChanged:
         """Keep the results that meet all the given conditions out of the ratings.

@@ -10,6 +10,8 @@ class Rating(TypedDict):
     rank: int
     config: str
     agent: str
+    name: str | None
+    """The name that a model has been given."""
     model: str | None
     simulations: int | None
     elo: float
@@ -42,6 +44,8 @@ class RatedResult(TypedDict):
     source: str
     at: Time
     agents: list[str]
+    names: list[str | None]
+    """For each agent, the name that a model has been given."""
     wins: int | None
     draws: int | None
     losses: int | None
@@ -49,6 +53,9 @@ class RatedResult(TypedDict):
     is_rated: bool
     is_gate: bool
     distinct: int | None
+    shared: dict[str, int]
+    """Of the draws, those that fewer than all seats share, by that number."""
+    void: int
     node: str | None
     is_set_aside: bool
     author: NotRequired[str]

@@ -366,6 +366,8 @@ class Plan(Report):
     id: str
     state: str
     error: str | None
+    agent_names: NotRequired[dict[str, str]]
+    """By agent, the names that the models of a gauntlet or a tournament have."""
 
 
 class PlanStatus(Plan):

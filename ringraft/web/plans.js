@@ -53,6 +53,11 @@ function decisionBadge(id, decision) {
 /** The model that a gauntlet judges. A check's newest one is its first opponent. */
 export const judgedBy = (gauntlet) => (isCheck(gauntlet.id) ? gauntlet.opponents?.[0]?.opponent : gauntlet.candidate);
 
+/** Returns a function that prefers the names that a plan has for its agents. */
+export function withGivenNames({ agent_names: names = {} }, nameOf) {
+  return (agent) => (Object.hasOwn(names, agent) ? names[agent] : nameOf(agent));
+}
+
 /** Returns a function that names an agent by its generation, if it is one of `models`. */
 export function namerOf(models = []) {
   const generations = new Map(models.map((model) => [model.model, `Generation ${model.generation}`]));

@@ -8,9 +8,10 @@ import hashlib
 import json
 import re
 import sqlite3
+from dataclasses import replace
 from typing import Final
 
-from ringraft.api.games import game_catalog, model_names, variants
+from ringraft.api.games import agent_names, game_catalog, model_names, variants
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -22,6 +23,7 @@ from ringraft.api.work.routes import archived
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base import player_name
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
@@ -29,18 +31,20 @@ from ringraft.responses.parts import Items, Json, Page
 from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorkers, RatedResult, Rating, ResultRecorded
 from ringraft.state.commands import Add, Record
 from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
 from ringraft.training.history.leaderboard import rating_view, result_view, workers_view
 from ringraft.training.history.progress import origins
 from ringraft.training.history.result_table import digest_of
 from ringraft.training.history.results import Results
+from ringraft.training.ratings import imports
 from ringraft.training.ratings.answers import uneven_text
 from ringraft.training.ratings.results import (
     BUCKETS,
     GAMES_MAX,
     KEY_CHARS_MAX,
-    NAME_CHARS_MAX,
+    NAME,
     PLAYERS_MAX,
     POINTS_MAX,
     RECORDED,
@@ -55,12 +59,13 @@ CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z"
 """A cursor: the variant to continue with, and the number of its agents already returned."""
 COMPUTE_S_MAX: Final = 30.0
 """The time that a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
-AGENT: Final = String(
-    NAME_CHARS_MAX,
+PLAYER: Final = String(
+    player_name.CHARS_MAX,
     1,
-    "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$",
-    what="an agent: a model's SHA-256 (optionally followed by @SIMULATIONS), random, mcts-64, or another name",
+    what=f"a name of {player_name.RULE}",
+    parse=lambda text: text if player_name.is_name(text) else None,
 )
+AGENT: Final = replace(PLAYER, what=f"an agent: a model's SHA-256 (optionally with @SIMULATIONS), or {PLAYER.what}")
 CONFIG: Final = Field(String(256, 1), "A game or a variant, such as `hex8` or `hex8_2p`. Default: all.", refers=True)
 RANKED: Final = Field(CONFIG.type, f"{variants.WHAT} Default: all.", refers=True)
 PAIR: Final = ("candidate", "opponent")
@@ -129,14 +134,16 @@ def _selected(call: Call) -> tuple[str | None, str]:
 
 
 async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Rating]) -> list[Rating]:
-    """Add each model's experiment and generation: the selected experiment, or else where it was trained."""
+    """Add each model's name, experiment and generation: the selected experiment, or else where it was trained."""
     if experiment:
         keys = {row["model"]: joined(variant, experiment) for row in rows if row["model"]}
     else:
         trained = await call.node.archive.read(lambda connection: origins(connection, variant))
         keys = {model: trained[model] for row in rows if (model := row["model"]) and model in trained}
     numbers = {key: (await line_of(call, key)).generations for key in dict.fromkeys(keys.values())}
+    names = agent_names.of_agents(call.node.replica.machine.tables, variant, (row["agent"] for row in rows))
     for row in rows:
+        row["name"] = names.get(row["agent"])
         key = keys.get(row["model"] or "", "")
         row["experiment"] = key.partition(SEPARATOR)[2] or None
         row["generation"] = numbers.get(key, {}).get(row["model"] or "")
@@ -203,8 +210,10 @@ async def history(call: Call) -> Page[RatedResult]:
     aside = set_aside(tables)
     excluded = {variant: ResultFilter(excluded_results(tables, variant)) for variant in {one.config for one in found}}
     rows = [result_view(one, aside, excluded[one.config]) for one in found]
+    names = {variant: names_of(tables, variant) for variant in excluded}
     for row in rows:
-        if row["source"] == RECORDED:
+        row["names"] = [agent_names.name_of(names[row["config"]], agent) for agent in row["agents"]]
+        if row["source"] == RECORDED and not row["work_id"].startswith(imports.ID_PREFIX):
             item = call.node.replica.machine.item(row["work_id"]) or await archived(call, row["work_id"])
             if item is not None and "author" in item:
                 row["author"] = item["author"]
@@ -242,10 +251,15 @@ async def record(call: Call) -> ResultRecorded:
     game = game_catalog.of_config(tables, body)
     if "candidate" in body and game.players and 2 not in game.players:
         body = {"num_players": game.players[0], **body}
+    body = agent_names.resolved(tables, body, game.variant(body))
     body = model_names.resolved(tables, body, game.variant(body), faults, is_open=True, takes_best=False)
     if faults:
         raise problem_from_faults(faults)
-    games = _summary(body, game)
+    games = summary(body, game, faults)
+    if faults:
+        raise problem_from_faults(faults)
+    if tables.version < NAMES_SINCE and not all(map(NAME.match, games["agents"])):
+        raise Problem("upgrading", "a name may have spaces and other signs once every voter runs release 0.6")
     ensure_key(call, Forwarded.of(call))
     named = call.body.get("result_id")
     name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
@@ -267,9 +281,8 @@ async def record(call: Call) -> ResultRecorded:
     return {"status": added["status"], "work_id": work_id}
 
 
-def _summary(body: Body, game: Description) -> Json:
-    """Validate an ``/elo/result`` body and build the config of the item that stores it. Raises Problem."""
-    faults = []
+def summary(body: Body, game: Description, faults: list[Fault]) -> Json:
+    """Build the config of the item that stores an ``/elo/result`` body, and append its faults to ``faults``."""
     players = body.get("num_players", 2)
     simulations = body.get("simulations", SIMULATIONS if "simulations" in game.options else None)
     by_seat = [name for name in SEAT_FIELDS if name in body]
@@ -299,10 +312,8 @@ def _summary(body: Body, game: Description) -> Json:
         agents = [identity(body[name], simulations) for name in PAIR if name in body]
         counts = [body.get(name, 0) for name in COUNTS]
         games |= {"agents": agents, "counts": counts}
-        if not sum(counts):
+        if not sum(counts) and not body.get("void"):
             faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
-    if faults:
-        raise problem_from_faults(faults)
     return dict(sorted(games.items()))
 
 

@@ -82,13 +82,14 @@ async def _by_name(call: Call, dataset: DatasetRecord, name: str) -> tuple[list[
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(call.left_s() * SEARCH_SHARE):
             while len(found) < 2 and (some := list(islice(files, AT_ONCE))):
-                names = await _names(call, [sha256.hex() for sha256 in some])
+                names = await read_names(call, [sha256.hex() for sha256 in some])
                 found |= {sha256: None for sha256, own in zip(some, names, strict=True) if own and own.text == name}
                 searched += len(some)
     return [*found], searched
 
 
-async def _names(call: Call, hashes: list[str]) -> list[FileName | None]:
+async def read_names(call: Call, hashes: list[str]) -> list[FileName | None]:
+    """The original name of each file, from this node or from wherever it is."""
     files = call.node.files
     local = await files.on_disk(lambda: {one: files.store.name(one) for one in hashes if files.store.has(one)})
     others = [one for one in hashes if one not in local]

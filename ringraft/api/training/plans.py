@@ -12,13 +12,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from ringraft.api.games import game_catalog, match_conditions, model_names, variants
+from ringraft.api.games import agent_names, game_catalog, match_conditions, model_names, variants
 from ringraft.api.games.item_warnings import missing_extra_hint
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import at_leader, commit, ensure_key
 from ringraft.api.server.query import PAGE_MAX, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.training.agent_names import name_after_files
 from ringraft.api.work.routes import find_item
 from ringraft.api.work.unrated_matches import exclude_if_unequal
 from ringraft.archive.store import BadCursor
@@ -45,7 +46,7 @@ from ringraft.state.commands import Op
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import joined
+from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
@@ -99,7 +100,8 @@ class Plans:
 
         The item's id is derived from the idempotency key, so a retry finds the same run.
         """
-        if self._needs_leader(call.body) or model_names.has_names(call.body):
+        # Only the leader is sure to know the names that models have, or are to get.
+        if self._needs_leader(call.body) or any(agent_names.agents_in(call.body)):
             await at_leader(call)
         body = await self._request(call)
         body = variants.with_game(call.node.replica.machine.tables, body, self._kind.work_types)
@@ -113,8 +115,14 @@ class Plans:
         name = self._prefix + digest[:ID_DIGITS]
         op = await self._first_op(call, name, config)
         await commit(call, call.command(self._verb, op), self._verb)
-        unrated = await exclude_if_unequal(call, self._key(config), config, name) if is_match else []
-        return {"status": "started", "id": name, "warnings": self._warnings(call, config) + unrated}
+        warnings = self._warnings(call, config)
+        if is_match:
+            warnings += await exclude_if_unequal(call, self._key(config), config, name)
+            warnings += await name_after_files(call, self._variant(config), config)
+        return {"status": "started", "id": name, "warnings": warnings}
+
+    def _variant(self, config: Mapping[str, Any]) -> str:
+        return catalog.of_plan(config, self._kind.default_game).variant(config)
 
     def _key(self, config: Mapping[str, Any]) -> str:
         """The run that a plan is started for."""
@@ -140,7 +148,8 @@ class Plans:
         key = joined(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
-        body = model_names.resolved(tables, dict(body), key, faults, is_open=is_open)
+        body = agent_names.resolved(tables, body, key.partition(SEPARATOR)[0])
+        body = model_names.resolved(tables, body, key, faults, is_open=is_open)
         if faults:
             raise problem_from_faults(faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
@@ -189,7 +198,15 @@ class Plans:
         if item is None or not self._is_own(item):
             item = await self._by_start_of_id(call, name)
             name = item["work_id"]
-        return cast(Plan, await self._report(call, name, item))
+        report = await self._report(call, name, item)
+        return cast(Plan, report | self._agent_names(call, item, report))
+
+    def _agent_names(self, call: Call, first: Step, report: Json) -> Json:
+        """Return the field ``agent_names`` of a plan, unless none of its models has a name."""
+        opponents = [row["opponent"] for row in report.get("opponents", ())]
+        agents = [*agent_names.agents_in(first["config"]), *opponents]
+        names = agent_names.of_agents(call.node.replica.machine.tables, self._variant(first["config"]), agents)
+        return {"agent_names": names} if names and self._kind.work_types[0] in MATCH_TYPES else {}
 
     async def _by_start_of_id(self, call: Call, given: str) -> Step:
         """The first step of the one recent run whose id begins so, with or without its first word. Raises Problem."""
@@ -257,7 +274,8 @@ class Plans:
         start = next((step for step in recent if self._is_own(step) and result_of(step)), None)
         report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
         requested = {key: first["config"].get(key) for key in ("board_type", "num_players", "name")}
-        return cast(PlanRow, {**requested, **scalars(report), "created_at": first["created_at"]})
+        names = self._agent_names(call, first, report)
+        return cast(PlanRow, {**requested, **scalars(report), **names, "created_at": first["created_at"]})
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         machine = call.node.replica.machine

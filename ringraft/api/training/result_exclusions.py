@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.games import model_names, variants
+from ringraft.api.games import agent_names, model_names, variants
 from ringraft.api.server import rfc3339 as times
 from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import setups
-from ringraft.api.training.elo import CONFIG, results_of
+from ringraft.api.training.elo import AGENT, CONFIG, results_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import NODE_ID, Boolean, Checker, Fault, Field, Object, String
+from ringraft.base.schema import NODE_ID, Boolean, Checker, Either, Fault, Field, Object, String
 from ringraft.games.arguments import NAMED_AGENT
 from ringraft.responses import result_exclusions as shown
 from ringraft.responses.parts import Items
@@ -41,7 +41,9 @@ BODY: Final = Object(
         "config": Field(CONFIG.type, "A game or a variant. Its runs share one list of results.", required=True),
         "item": Field(String(NAME_CHARS_MAX, 1), "The `work_id` of a result, or the id of its plan, campaign or loop."),
         "agent": Field(
-            NAMED_AGENT, "An agent that played. A model stands for itself at any search depth.", refers=True
+            Either((NAMED_AGENT, AGENT), AGENT.what),
+            "An agent that played. A model stands for itself at any search depth.",
+            refers=True,
         ),
         "node": Field(NODE_ID, "The worker that played.", refers=True),
         "since": Field(TIME, "The results that ended at this time or later.", refers=True),
@@ -61,7 +63,8 @@ def _selection(tables: Tables, key: str, body: Body) -> ResultSelection:
     if not any(name in body for name in CONDITIONS):
         raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
     faults: list[Fault] = []
-    agent = model_names.resolved(tables, {"agents": [body.get("agent", "")]}, key, faults)["agents"][0]
+    config = agent_names.resolved(tables, {"model": body.get("agent", "")}, key.partition(SEPARATOR)[0])
+    agent = model_names.resolved(tables, config, key, faults)["model"]
     if faults:
         raise problem_from_faults([fault._replace(pointer="/agent") for fault in faults])
     item = body.get("item", "").lower()

@@ -38,6 +38,14 @@ def cell(value: Any) -> str:
     return f"'{text}" if is_formula and not NEGATIVE.fullmatch(text) else text
 
 
+def without_guard(text: str) -> str:
+    """Return the text of a cell without the apostrophes that ``cell`` has put into it."""
+    if "'" not in text:
+        return text
+    bare = text.replace(";'", ";")
+    return next((plain for plain in (bare.removeprefix("'"), bare) if cell(plain) == text), text)
+
+
 def print_csv(headings: Sequence[str], rows: Iterable[Iterable[Any]]) -> None:
     """Print a table on stdout. Numbers keep all their digits, and a missing value is an empty cell."""
     text = io.StringIO()

@@ -6,7 +6,8 @@ import string
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.cli.support.output import as_text, wants_csv, wants_everything
+from ringraft.cli.support.output import OutputFormat, as_text, output_format, wants_csv, wants_everything
+from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.request import Cell
 
 HASH_CHARS = 12
@@ -20,11 +21,17 @@ def short_agent(agent: str) -> str:
     return f"{model[:HASH_CHARS]}{at}{simulations}" if is_hash and not wants_everything() else agent
 
 
+def agent_text(agent: str, name: str | None) -> str:
+    """Show a model by its name. Output for programs keeps the hash, and has the name in another column."""
+    return name if name and output_format() is OutputFormat.TABLE else short_agent(agent)
+
+
 def rating_text(row: Mapping[str, Any] | None) -> str | None:
     """Format a model's ``elo`` with half its 95 % interval: ``1204 ± 85``."""
     if row is None or row.get("elo") is None:
         return None
-    return f"{row['elo']:.0f} ± {row['error']:.0f}" + (" (provisional)" if row.get("is_provisional") else "")
+    text = f"{row['elo']:.0f} ± {row['error']:.0f}" + (" (provisional)" if row.get("is_provisional") else "")
+    return Quantity.of(text, value=row["elo"], error=row["error"])
 
 
 def rating_columns(heading: str, name: str) -> dict[str, Cell]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
+from itertools import zip_longest
 from typing import Any
 
 import click
@@ -21,14 +23,16 @@ from ringraft.cli.support.output import (
     print_fields,
     printed,
     render,
+    wants_csv,
     wants_document,
 )
+from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import experiments, matrix, result_exclusions
-from ringraft.cli.training.agents import BOUNDS, short_agent
+from ringraft.cli.training import experiments, matrix, result_exclusions, result_export, result_import
+from ringraft.cli.training.agents import BOUNDS, agent_text, short_agent
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
@@ -59,6 +63,8 @@ def elo() -> None:
 elo.add_command(experiments.compare)
 elo.add_command(experiments.match)
 elo.add_command(matrix.matrix)
+elo.add_command(result_import.import_file)
+elo.add_command(result_export.export)
 elo.add_command(result_exclusions.exclude)
 elo.add_command(result_exclusions.include)
 elo.add_command(result_exclusions.exclusions)
@@ -100,13 +106,20 @@ async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
 commands = Commands(Ratings, elo)
 LEADERBOARD = Rows(
     "items",
-    {"VARIANT": "config", "RANK#": "rank", "=!AGENT": lambda row: short_agent(row["agent"]),
+    {"VARIANT": "config", "RANK#": "rank",
+     "=!AGENT": lambda row: agent_text(row["agent"], row.get("name")),
      "!ELO#": lambda row: f"{row['elo']:.0f}",
      "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
      "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
-     "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation")},
+     "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation"),
+     "+NAME": lambda row: row.get("name")},
     "no rated games yet",
 )  # fmt: skip
+
+
+def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
+    """Programs read the other columns of CSV by their places, so these come last."""
+    return replace(rows, columns={**rows.columns, **columns}) if wants_csv() else rows
 
 
 @elo.command()
@@ -131,7 +144,8 @@ async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
         with suppress(ClientError):
             known = await ratings.configs()
     shown = page["items"][0]["config"] if page["items"] else ""
-    render(page, LEADERBOARD, _other_variants(run, shown, known))
+    rows = _with_csv_columns(LEADERBOARD, {"ERROR#": "error", "PINNED": "is_pinned"})
+    render(page, rows, _other_variants(run, shown, known))
     warn(page.get("warnings", ()))
 
 
@@ -175,14 +189,31 @@ def _is_rated(row: Answer) -> bool | str:
 
 def _score(row: Answer) -> str:
     if row["points"] is not None:
-        return " : ".join(f"{each:g}" for each in row["points"])
+        by_seat = {f"points_{seat}": points for seat, points in enumerate(row["points"], 1)}
+        return Quantity.of(" : ".join(f"{each:g}" for each in row["points"]), **by_seat)
     return f"+{row['wins']} ={row['draws']} -{row['losses']}"
+
+
+def _agents(row: Answer) -> str:
+    return " : ".join(agent_text(*named) for named in zip_longest(row["agents"], row.get("names", ())))
+
+
+def _agent_columns(page: Answer) -> dict[str, Cell]:
+    """Return a column for each seat's agent, and one for its name."""
+
+    def entry(field: str, seat: int) -> Cell:
+        return lambda row: next(iter(row.get(field, ())[seat:]), None)
+
+    columns: dict[str, Cell] = {}
+    for seat in range(max((len(row["agents"]) for row in page["items"]), default=2)):
+        columns |= {f"AGENT {seat + 1}": entry("agents", seat), f"NAME {seat + 1}": entry("names", seat)}
+    return columns
 
 
 HISTORY = Rows(
     "items",
     {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
-     "AGENTS": lambda row: " : ".join(map(short_agent, row["agents"])), "!RESULT": _score,
+     "AGENTS": _agents, "!RESULT": _score,
      "?RATED": _is_rated, "=WORK ID": "work_id",
      "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
      "?AUTHOR": lambda row: row.get("author")},
@@ -191,7 +222,8 @@ HISTORY = Rows(
 
 
 def _print_history(page: Answer) -> None:
-    HISTORY(page)
+    counts: dict[str, Cell] = {"WINS#": "wins", "DRAWS#": "draws", "LOSSES#": "losses"}
+    _with_csv_columns(HISTORY, counts | _agent_columns(page))(page)
     if even := _even_wins(page):
         echo_err(even)
 
@@ -285,6 +317,29 @@ async def result(target: Target, board_type: str, agents: tuple[str, ...], point
             raise CommandFailed(ExitCode.ERROR, f"{why}; {COUNTS_FORM}") from None
         raise
     render(done, printed(done["work_id"]), "these games were already recorded" if done["status"] == "exists" else "")
+
+
+@elo.command("name")
+@run_argument()
+@click.argument("agent")
+@click.argument("name", required=False)
+@click.option("--remove", is_flag=True, help="Remove the model's name.")
+@cluster_command
+async def name_model(target: Target, run: RunName, agent: str, name: str | None, remove: bool) -> None:
+    """Give a model a name.
+
+    Ratings, results, tournaments and gauntlets then show the name, and accept it. AGENT is the model's SHA-256, its
+    generation or its present name. With @SIMULATIONS, the name is for the model with that setting.
+
+    \b
+    Examples:
+      ringraft elo name hex8 hex8@40 wide-net
+    """
+    if (name is None) != remove:
+        raise click.UsageError("give either NAME or --remove")
+    [agent] = await expand_agents(target.client, [agent])
+    done = await Ratings(target.client).name(run.run, agent, name)
+    render(done, f"{short_agent(done['agent'])} " + ("has no name" if remove else f"is named {name}"))
 
 
 def _points(text: str) -> list[float]:

@@ -30,13 +30,14 @@ from ringraft.cli.support.output import (
     wants_document,
     wants_ids,
 )
+from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Cell, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import all_variants
-from ringraft.cli.training.agents import interval_columns, short_agent
+from ringraft.cli.training.agents import agent_text, interval_columns
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
 
 BAR_COLUMNS = 14
 """The width of the progress bar, which leaves room for its text in 80 columns."""
+NAMES = "agent_names"
+"""The field of a plan that has its models' names. The rows of its tables get a copy."""
 BRIEF = ("id", "state", "best")
 """The fields that are printed above a summary."""
 
@@ -56,8 +59,8 @@ Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
 """Maps a plan's status to the values of its progress bar: the amount done, the total, and the current activity."""
 AGENTS = (
-    "An agent is any player: a model, as GAME[:NAME]@N, its SHA-256 or best (of the run GAME), or a fixed agent such "
-    "as random."
+    "An agent is any player: a model, as GAME[:NAME]@N, its SHA-256, its name or best (of the run GAME), or a fixed "
+    "agent such as random. MODEL@800 searches 800 simulations for each move."
 )
 
 
@@ -252,7 +255,9 @@ def _show(kind: Kind, report: Report, *hidden: str) -> None:
         return
     why = report.get("why") or ""
     hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
-    fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems")}
+    fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems", NAMES)}
+    for table in kind.tables(report) if NAMES in report else ():
+        fields[table.member] = [{**row, NAMES: report[NAMES]} for row in fields.get(table.member, ())]
     fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
     # They come last, because a long history would push them off the screen.
     for one in report.get("problems", ()):
@@ -317,11 +322,16 @@ async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
 
 
 def _fraction(done: str, total: str) -> Cell:
-    return lambda row: f"{row.get(done, 0)}/{row[total]}" if total in row else None
+    return lambda row: fraction(row.get(done, 0), row[total]) if total in row else None
 
 
 def agent_cell(name: str) -> Cell:
-    return lambda row: short_agent(str(row[name])) if row.get(name) else None
+    name_of = _name_cell(name)
+    return lambda row: agent_text(str(row[name]), name_of(row)) if row.get(name) else None
+
+
+def _name_cell(field: str) -> Callable[[Report], str | None]:
+    return lambda row: row.get(NAMES, {}).get(row.get(field))
 
 
 def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
@@ -335,6 +345,7 @@ def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
         **interval_columns("!ELO#", "elo"),
         "+LLR#": "llr",
         "+DISTINCT#": lambda row: row.get("distinct"),
+        "+NAME": _name_cell("opponent"),
     }
     return (Rows("opponents", columns),)
 
@@ -342,6 +353,8 @@ def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
 def _gauntlet_shown(report: Report) -> Report:
     """``errors`` counts the games without a result: the void ones, and those of failed items."""
     shown = {key: value for key, value in report.items() if key not in ("errors", "first_error", "void")}
+    if name := _name_cell("candidate")(report):
+        shown["candidate's name"] = name
     shown["note"] = even_text(report.get("num_players")) or None
     if report.get("errors"):
         workers = ", ".join(f"{games:,} void on {node_id}" for node_id, games in report.get("void", {}).items())
@@ -370,7 +383,7 @@ tournament = group_of(Kind(
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
     {"GAME": "board_type", "FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
     (Rows("standings", {"^RANK#": "rank", "=!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
-                        "WON#": "won", "+BUCHHOLZ#": "buchholz"}),),
+                        "WON#": "won", "+BUCHHOLZ#": "buchholz", "+NAME": _name_cell("agent")}),),
     needs_game=False,
 ))  # fmt: skip
 cmaes = group_of(Kind(

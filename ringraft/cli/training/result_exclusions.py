@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 import click
@@ -20,7 +21,9 @@ CONDITIONS = ("item", "agent", "node", "since", "until")
 RUN = run_argument()
 PAST = TimeParamType(is_past=True)
 SELECTION = (
-    click.option("--item", metavar="ID", help="This result, or those of this gauntlet, tournament, campaign or loop."),
+    click.option(
+        "--item", metavar="ID", help="This result, or all of this gauntlet, tournament, campaign, loop or import."
+    ),
     click.option("--agent", help="The results of this agent or model."),
     click.option("--node", shell_complete=completion.node_ids, help="The results that this worker played."),
     click.option("--since", type=PAST, metavar="TIME|2h", help="The results from this time on, or from this long ago."),
@@ -89,7 +92,7 @@ async def include(target: Target, run: RunName, **fields: Any) -> None:
 
 
 def _flags(rule: Answer) -> str:
-    return " ".join(f"--{name} {rule[name]}" for name in CONDITIONS if rule[name] is not None)
+    return " ".join(f"--{name} {shlex.quote(rule[name])}" for name in CONDITIONS if rule[name] is not None)
 
 
 @click.command()

@@ -9,6 +9,9 @@ from typing import Final
 from ringraft.state.records import GenerationRecord, Strength
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
+from ringraft.state.training.boards import game_name, game_of_variant
+from ringraft.state.training.datasets import SEPARATOR
+from ringraft.training import catalog
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.results import model_of
@@ -99,6 +102,10 @@ def _opponents(tables: Tables, key: str, line: Line) -> dict[str, str]:
     """Return the opponents of rating games as the planners name them, by their names in the ratings."""
     models = (model.hex() for _, model in tables.configs[key].earlier)
     agents = [row.model for row in line.ratings.rows if model_of(row.model)[0] is None]
+    # Imports can bring any number of players, which must not crowd out the game's own agents.
+    variant = key.partition(SEPARATOR)[0]
+    game = game_of_variant(tables, variant) or catalog.named(game_name(variant))
+    agents.sort(key=lambda agent: agent not in game.agents)
     rated = {line.rated[model].model: model for model in models if model in line.rated}
     return rated | {agent: agent for agent in agents[:AGENTS_MAX]}
 

@@ -12,6 +12,7 @@ from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import CampaignOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
+from ringraft.state.training.match_counts import shared_field
 from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.state.view import rfc3339
@@ -23,13 +24,14 @@ from ringraft.training.ratings.results import (
 
 
 def rating_view(rank: int, rating: Rating, seen: Mapping[str, int]) -> ratings.Rating:
-    """``seen`` has the time of each agent's first game. The caller fills in ``experiment`` and ``generation``."""
+    """``seen`` has each agent's first time. The caller fills in ``name``, ``experiment`` and ``generation``."""
     model, simulations = model_of(rating.model)
     first_wall_ms = seen.get(rating.model)
     return {
         "rank": rank,
         "config": rating.config,
         "agent": rating.model,
+        "name": None,
         "model": model,
         "simulations": simulations,
         "elo": rating.elo,
@@ -50,6 +52,7 @@ def rating_view(rank: int, rating: Rating, seen: Mapping[str, int]) -> ratings.R
 
 
 def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFilter) -> ratings.RatedResult:
+    """The caller fills in ``names``."""
     wins, draws, losses = result.pair or result.counts or (None, None, None)
     return {
         "key": result.key,
@@ -58,6 +61,7 @@ def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFi
         "source": result.source,
         "at": rfc3339(result.at_wall_ms),
         "agents": list(result.agents),
+        "names": [None] * len(result.agents),
         "wins": wins,
         "draws": draws,
         "losses": losses,
@@ -65,6 +69,8 @@ def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFi
         "is_rated": result.is_rated,
         "is_gate": result.is_gate,
         "distinct": result.distinct,
+        "shared": shared_field(result.shared),
+        "void": result.void,
         "node": result.node,
         "is_set_aside": result.at_wall_ms >= aside.get((result.node or "").lower(), math.inf),
         "is_excluded": excluded.covers(result.work_id, result.agents, result.node, result.at_wall_ms),

@@ -14,8 +14,10 @@ from __future__ import annotations
 import hashlib
 import json
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from ringraft.archive.row import ArchiveRow
@@ -24,8 +26,8 @@ from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.ratings.pool import Summed
-from ringraft.training.ratings.results import WALL_MS_MAX, WORK_TYPES, GameResult
-from ringraft.training.stages.results import result_of
+from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
+from ringraft.training.stages.results import results_of
 
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS game_result (
@@ -116,12 +118,13 @@ class ResultTable:
         backfill(connection, self, FILLED, f"work_type IN {WORK_TYPES}")
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
-        found = [
-            result_of(self._render_body(row.body), row.finished_wall_ms, row.node_id)
+        results = (
+            result
             for row in rows
             if row.state == "COMPLETED" and row.work_type in WORK_TYPES
-        ]
-        add(connection, [result for result in found if result is not None])
+            for result in results_of(self._render_body(row.body), row.finished_wall_ms, row.node_id)
+        )
+        add(connection, results)
         if any(row.work_type in WORK_TYPES and row.body[0] > OLD_COMMAND_VERSION for row in rows):
             # Keeps release 0.3 from crashing on this item in a rebuild, before it can say why it refuses to start.
             connection.execute("INSERT OR IGNORE INTO meta VALUES ('results_version', 3)")
@@ -147,64 +150,100 @@ def _migrate(connection: sqlite3.Connection) -> None:
 
 def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
     """Insert results and return the number of new ones. Of two with one key, the lower ``precedence`` wins."""
-    new = 0
-    for result in results:
-        known = find(connection, result.key)
-        if known is not None and (known == result or known.precedence <= result.precedence):
-            continue
-        if known is not None:
-            _note(connection, known.config, 0, 1)
-            sql = "DELETE FROM game_detail WHERE result = (SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
-            connection.execute(sql, (known.bucket, known.key))
-        variant = _note(connection, result.config, int(result.is_rated or result.is_control), 0)
-        pairing = _pairing(connection, result)
+    writer = _Writer(connection)
+    new = sum(map(writer.add, results))
+    writer.finish()
+    return new
+
+
+class _Writer:
+    """Inserts results in one transaction. It writes the totals once, because an import brings thousands."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+        self._variant_number = cache(partial(_variant_number, connection))
+        self._pairing_number = cache(partial(_pairing_number, connection))
+        self._rated = Counter[str]()
+        self._replaced = Counter[str]()
+        """By variant, like ``_rated``. These counters invalidate its cached ratings."""
+        self._counts = Counter[int]()
+        self._digests = Counter[int]()
+        self._nodes_digests = Counter[int]()
+        """By hash bucket, like the two before. They are sums, so they do not depend on the order of insertion."""
+
+    def add(self, result: GameResult) -> bool:
+        """Return whether the table has changed."""
+        connection, bucket = self._connection, result.bucket
+        sql = "SELECT id FROM game_result WHERE bucket = ? AND key = ?"
+        if (row := connection.execute(sql, (bucket, result.key)).fetchone()) is not None:
+            known = find(connection, result.key)
+            assert known is not None
+            if known == result or known.precedence <= result.precedence:
+                return False
+            self._replaced[known.config] += 1
+            self._count(known, bucket, -1)
+            connection.execute("DELETE FROM game_detail WHERE result = ?", row)
+        self._rated[result.config] += result.is_rated or result.is_control
+        variant = self._variant_number(result.config)
+        pairing = self._pairing_number(result.config, result.agents, result.source, result.is_gate, result.is_rated)
         work_id = None if result.work_id == result.key.partition("@")[0] else result.work_id
         points = None if result.points is None else json.dumps(result.points, separators=(",", ":"))
         connection.execute(
             "INSERT OR REPLACE INTO game_result VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-            (result.bucket, result.key, variant, pairing, result.at_wall_ms, work_id, result.node,
+            (bucket, result.key, variant, pairing, result.at_wall_ms, work_id, result.node,
              *(result.counts or (None, None, None)), result.distinct, points),
         )  # fmt: skip
         if result.shared or result.void:
             detail = " ".join(map(str, result.shared)) or None, result.void
             connection.execute("INSERT OR REPLACE INTO game_detail VALUES (last_insert_rowid(), ?, ?)", detail)
-        _count(connection, result, known)
-        new += 1
-    return new
+        self._count(result, bucket, 1)
+        return True
+
+    def _count(self, result: GameResult, bucket: int, sign: int) -> None:
+        digest, nodes_digest = _hashes(result)
+        self._counts[bucket] += sign
+        self._digests[bucket] += sign * digest
+        self._nodes_digests[bucket] += sign * nodes_digest
+
+    def finish(self) -> None:
+        for config in {*self._rated, *self._replaced}:
+            sql = "UPDATE game_variant SET rated = rated + ?, replaced = replaced + ? WHERE config = ?"
+            self._connection.execute(sql, (self._rated[config], self._replaced[config], config))
+        sql = f"SELECT * FROM game_bucket WHERE bucket IN ({','.join(map(str, self._counts))})"
+        for bucket, count, digest, nodes_digest in self._connection.execute(sql).fetchall():
+            self._counts[bucket] += count
+            self._digests[bucket] += int(digest, 16)
+            self._nodes_digests[bucket] += int(nodes_digest, 16)
+        rows = (
+            (bucket, count, _digest_text(self._digests[bucket]), _digest_text(self._nodes_digests[bucket]))
+            for bucket, count in self._counts.items()
+        )
+        self._connection.executemany("INSERT OR REPLACE INTO game_bucket VALUES (?, ?, ?, ?)", rows)
 
 
-def _note(connection: sqlite3.Connection, config: str, rated: int, replaced: int) -> int:
-    """Increase the counters that invalidate the cached ratings of a variant, and return its number."""
-    connection.execute(
-        "INSERT INTO game_variant VALUES (NULL, ?, ?, ?) ON CONFLICT (config) DO UPDATE SET "
-        "rated = rated + excluded.rated, replaced = replaced + excluded.replaced",
-        (config, rated, replaced),
-    )
+def _digest_text(total: int) -> str:
+    return f"{total % DIGEST_MOD:064x}"
+
+
+def _variant_number(connection: sqlite3.Connection, config: str) -> int:
+    connection.execute("INSERT OR IGNORE INTO game_variant VALUES (NULL, ?, 0, 0)", (config,))
     return int(connection.execute("SELECT id FROM game_variant WHERE config = ?", (config,)).fetchone()[0])
 
 
-def _pairing(connection: sqlite3.Connection, result: GameResult) -> int:
-    names = result.config, " ".join(result.agents), result.source, result.is_gate
+def _pairing_number(
+    connection: sqlite3.Connection, config: str, agents: tuple[str, ...], source: str, is_gate: bool, is_rated: bool
+) -> int:
+    names = config, _agents_column(agents), source, is_gate
     sql = "SELECT id FROM game_pairing WHERE config = ? AND agents = ? AND source = ? AND is_gate = ?"
     if (found := connection.execute(sql, names).fetchone()) is not None:
         return int(found[0])
     sql = "INSERT INTO game_pairing VALUES (NULL, ?, ?, ?, ?, ?)"
-    return connection.execute(sql, (*names, result.is_rated)).lastrowid or 0
-
-
-def _count(connection: sqlite3.Connection, result: GameResult, replaced: GameResult | None) -> None:
-    """Update the digests of a hash bucket of results. They are sums, so they do not depend on insertion order."""
-    sql = "SELECT count, digest, nodes_digest FROM game_bucket WHERE bucket = ?"
-    count, *digests = connection.execute(sql, (result.bucket,)).fetchone() or (0, "0", "0")
-    changes = zip(digests, _hashes(result), (0, 0) if replaced is None else _hashes(replaced), strict=True)
-    sums = (f"{(int(digest, 16) + new - old) % DIGEST_MOD:064x}" for digest, new, old in changes)
-    connection.execute(
-        "INSERT OR REPLACE INTO game_bucket VALUES (?, ?, ?, ?)", (result.bucket, count + (replaced is None), *sums)
-    )
+    return connection.execute(sql, (*names, is_rated)).lastrowid or 0
 
 
 def _hashes(result: GameResult) -> list[int]:
-    texts = replace(result, node=None).body(), f"{result.key} {result.node or ''}".encode()
+    without_node = result if result.node is None else replace(result, node=None)
+    texts = without_node.body(), f"{result.key} {result.node or ''}".encode()
     return [int.from_bytes(hashlib.sha256(text).digest(), "big") for text in texts]
 
 
@@ -224,11 +263,20 @@ def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -
         key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, is_gate, rowid = row
         counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
         work_id = work_id or key.partition("@")[0]
-        result = GameResult(key, config, work_id, source, at_ms, tuple(agents.split()), counts, points, distinct, node)
+        result = GameResult(key, config, work_id, source, at_ms, _agents_of(agents), counts, points, distinct, node)
         if shared or void:
             result = replace(result, shared=_shared_of(shared), void=void)
         found.append((result.with_gate(bool(is_gate)), rowid))
     return found
+
+
+def _agents_column(agents: Sequence[str]) -> str:
+    """Spaces separate the agents, so a tab stands for a space in a name. No name has a tab."""
+    return " ".join(agent.replace(" ", "\t") for agent in agents)
+
+
+def _agents_of(column: str) -> tuple[str, ...]:
+    return tuple(agent.replace("\t", " ") for agent in column.split(" "))
 
 
 def _shared_of(column: str | None) -> Shared:
@@ -238,6 +286,19 @@ def _shared_of(column: str | None) -> Shared:
 def find(connection: sqlite3.Connection, key: str) -> GameResult | None:
     found = _read(connection, "WHERE bucket = ? AND key = ?", (GameResult.bucket_of(key), key))
     return found[0][0] if found else None
+
+
+def work_ids(connection: sqlite3.Connection, config: str, keys: Iterable[str]) -> dict[str, str]:
+    """Return the ``work_id`` of each of these results that the variant has, by key."""
+    sql = f"SELECT work_id FROM game_result WHERE bucket = ? AND key = ? AND +{_OF_VARIANT}"
+    rows = {key: connection.execute(sql, (GameResult.bucket_of(key), key, config)).fetchone() for key in keys}
+    return {key: row[0] or key.partition("@")[0] for key, row in rows.items() if row is not None}
+
+
+def recorded_agents(connection: sqlite3.Connection, config: str) -> set[str]:
+    """Return the agents of a variant's games that were played elsewhere."""
+    rows = connection.execute("SELECT agents FROM game_pairing WHERE config = ? AND source = ?", (config, RECORDED))
+    return {agent for (agents,) in rows for agent in _agents_of(agents)}
 
 
 def after(connection: sqlite3.Connection, rowid: int, limit: int) -> list[tuple[GameResult, int]]:
@@ -293,7 +354,7 @@ def covered(
         {
             rowid: games
             for rowid, games, key, work_id, agents, node, at_ms in (found if one else ())
-            if one.covers(work_id or key.partition("@")[0], agents.split(), node, at_ms)
+            if one.covers(work_id or key.partition("@")[0], _agents_of(agents), node, at_ms)
         }
         for one in filters
     ]
@@ -318,7 +379,7 @@ def summed(
     )
     found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall()
     return [
-        Summed(config, tuple(agents.split()), bool(is_gate), first_ms, results,
+        Summed(config, _agents_of(agents), bool(is_gate), first_ms, results,
                None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct,
                _shared_of(shared), int(void))
         for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void in found

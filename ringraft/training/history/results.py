@@ -119,6 +119,14 @@ class Results:
         """The game result with this key, or None. Raises ArchiveBusy."""
         return await self._archive.read(lambda connection: result_table.find(connection, key))
 
+    async def work_ids(self, config: str, keys: Sequence[str]) -> dict[str, str]:
+        """The ``work_id`` of each of these results that a variant has, by key. Raises ArchiveBusy."""
+        return await self._archive.read(partial(result_table.work_ids, config=config, keys=keys))
+
+    async def recorded_agents(self, config: str) -> set[str]:
+        """The agents of a variant's games that were played elsewhere. Raises ArchiveBusy."""
+        return await self._archive.read(partial(result_table.recorded_agents, config=config))
+
     async def history(
         self, config: str | None, cursor: str | None, limit: int, models: Container[str | None] | None = None
     ) -> tuple[list[GameResult], str | None]:

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeGuard
 
+from ringraft.base import player_name
 from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
 from ringraft.state.training.match_counts import Shared, read_shared, shared_field
@@ -33,6 +34,7 @@ CONFIG_CHARS_MAX: Final = 68
 KEY_CHARS_MAX: Final = 96
 WALL_MS_MAX: Final = 1 << 53
 POINTS_MAX: Final = 1e9
+_CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +137,7 @@ class GameResult:
             reported["shared"] = shared_field(self.shared)
         if self.void:
             reported["void"] = self.void
-        return json.dumps(reported, sort_keys=True, separators=(",", ":")).encode()
+        return _CANONICAL.encode(reported).encode()
 
     @classmethod
     def of_body(cls, body: str | bytes) -> GameResult | None:
@@ -157,7 +159,7 @@ class GameResult:
             return None
         if not (_is_text(work_id, KEY_CHARS_MAX) and source in WORK_TYPES and _is_count(at_wall_ms, WALL_MS_MAX)):
             return None
-        agents, counts, points = _agents(reported.get("agents")), None, None
+        agents, counts, points = _agents(reported.get("agents"), source), None, None
         if agents is None:
             return None
         players = int(config[-2])
@@ -209,9 +211,11 @@ def _is_count(value: object, maximum: int) -> TypeGuard[int]:
     return type(value) is int and 0 <= value <= maximum
 
 
-def _agents(names: object) -> tuple[str, ...] | None:
+def _agents(names: object, source: str) -> tuple[str, ...] | None:
     if not isinstance(names, Sequence) or not 2 <= len(names) <= PLAYERS_MAX:
         return None
+    if source == RECORDED:
+        return tuple(names) if all(map(player_name.is_name, names)) else None
     fits = all(_is_text(name, NAME_CHARS_MAX) and NAME.match(name) is not None for name in names)
     return tuple(names) if fits else None
 

@@ -9,7 +9,17 @@ from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
 from ringraft.state.training.match_counts import COUNTS, void_games
 from ringraft.training import catalog
+from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, identity
+
+
+def results_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | None = None) -> list[GameResult]:
+    """Like ``result_of``, but also for a batch of an import, which has many."""
+    config = item.get("config")
+    if item.get("work_type") == RECORDED and isinstance(config, Mapping) and "results" in config:
+        return imports.unpack(config, str(item["work_id"]).lower(), finished_wall_ms)
+    result = result_of(item, finished_wall_ms, node_id)
+    return [] if result is None else [result]
 
 
 def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | None = None) -> GameResult | None:

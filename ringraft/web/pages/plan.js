@@ -35,6 +35,7 @@ import {
   planBadge,
   testChart,
   warningNotice,
+  withGivenNames,
 } from "../plans.js";
 import { loadProblems, problemNotices, strengthVerdict, useFigures, verdictLine } from "../strength.js";
 import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
@@ -152,7 +153,7 @@ const voidByWorker = (report) =>
     .join(", ");
 
 function gauntlet(report) {
-  const nameOf = namerOf(report.models);
+  const nameOf = withGivenNames(report, namerOf(report.models));
   return [
     card(
       null,
@@ -245,7 +246,9 @@ function loop(report) {
   ];
 }
 
-function tournament({ format, played, matches, standings }) {
+function tournament(report) {
+  const { format, played, matches, standings } = report;
+  const nameOf = withGivenNames(report, shortHash);
   return [
     card(null, {}, figures(["Format", words(format)], ["Matches", ofTotal(played, matches)])),
     card(
@@ -255,7 +258,7 @@ function tournament({ format, played, matches, standings }) {
         "Standings",
         [
           ["Rank", (one) => one.rank],
-          ["Agent", (one) => shortHash(one.agent), "grow"],
+          ["Agent", (one) => h("span", { title: one.agent }, nameOf(one.agent)), "grow"],
           ["Points", (one) => number(one.points), "number"],
           ["Played", (one) => count(one.played), "number"],
           ["Won", (one) => count(one.won), "number wide"],

@@ -23,6 +23,7 @@ import {
   planLink,
   testChart,
   warningNotice,
+  withGivenNames,
 } from "../plans.js";
 import { allRunsCard, variantOf } from "../runs.js";
 import {
@@ -259,7 +260,8 @@ function datasetCard({ games, rows, files, bytes: size, window: current, state, 
   );
 }
 
-function gauntletCard(gauntlet, nameOf) {
+function gauntletCard(gauntlet, nameOfGeneration) {
+  const nameOf = withGivenNames(gauntlet, nameOfGeneration);
   const aside = [planLink({ kind: "gauntlet", id: gauntlet.id }), planBadge(gauntlet)];
   return card(
     `${kindName({ kind: "gauntlet", id: gauntlet.id })} of ${nameOf(judgedBy(gauntlet))}`,
@@ -339,11 +341,11 @@ function baselinesCard(baselines) {
 }
 
 function runsCard(plans, nameOf) {
+  const candidateOf = (plan) => withGivenNames(plan, nameOf)(plan.candidate);
   const about = (plan) =>
     plan.why ??
     plan.error ??
-    (plan.candidate &&
-      `${isCheck(plan.id) ? "Against " : ""}${nameOf(plan.candidate)}, ${plural(plan.games, "game")}`) ??
+    (plan.candidate && `${isCheck(plan.id) ? "Against " : ""}${candidateOf(plan)}, ${plural(plan.games, "game")}`) ??
     generationsOf(plan) ??
     (plan.matches && `${count(plan.played)} of ${count(plan.matches)} matches`);
   return card(

@@ -241,7 +241,7 @@ async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) 
         ({"wins": 0, "losses": 0}, {"/wins"}),
         ({"num_players": 9}, {"/num_players"}),
         ({"seats": ["a", "b"]}, {"/candidate"}),
-        ({"candidate": "a b", "wins": -1}, {"/candidate", "/wins"}),
+        ({"candidate": "a\tb", "wins": -1}, {"/candidate", "/wins"}),
         ({"board_type": "hex 5"}, {"/board_type"}),
     ],
 )

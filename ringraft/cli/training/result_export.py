@@ -1,0 +1,110 @@
+"""``ringraft elo export``: writes the results that count in the ratings, in the forms that ``elo import`` reads."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.base import pgn
+from ringraft.base.run_name import RunName
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import plural, render, wants_csv, wants_document
+from ringraft.cli.support.run_argument import run_argument
+from ringraft.cli.support.spreadsheet import print_csv
+from ringraft.cli.training.result_files import AGENT_TAGS, COUNT_OF_RESULT, KEY_TAG
+from ringraft.client.ratings import Ratings
+from ringraft.games.description import players_of
+from ringraft.state.training.match_counts import COUNTS
+
+if TYPE_CHECKING:
+    from ringraft.responses.ratings import RatedResult, Rating
+
+Row = Mapping[str, Any]
+
+
+def labels_of(ratings: Sequence[Rating]) -> dict[str, str]:
+    """Return the name or the generation of each model. Those that would look like another agent keep their hash."""
+    labels = {}
+    for rating in ratings:
+        label = rating.get("name")
+        if label is None and rating["generation"] is not None:
+            simulations = "" if rating["simulations"] is None else f"@{rating['simulations']}"
+            label = f"{rating['experiment'] or rating['config']} generation {rating['generation']}{simulations}"
+        labels[rating["agent"]] = label or rating["agent"]
+    uses = Counter(labels.values())
+    return {agent: label for agent, label in labels.items() if label != agent and uses[label] == 1}
+
+
+def _counts(result: Row) -> bool:
+    return bool(result["is_rated"]) and not any(map(result.get, ("is_gate", "is_set_aside", "is_excluded")))
+
+
+def pgn_games(result: Row, labels: Mapping[str, str]) -> Iterator[str]:
+    """Yield a result's games. It does not say who moved first, so its first agent is always White."""
+    players = dict(zip(AGENT_TAGS, result["agents"], strict=True))
+    names = {side: labels.get(agent, agent) for side, agent in players.items()}
+    hashes = {AGENT_TAGS[side]: agent for side, agent in players.items() if agent in labels}
+    event = {"Event": result["config"], "Site": "?", "Date": result["at"][:10].replace("-", ".")}
+    outcomes = (outcome for outcome, count in COUNT_OF_RESULT.items() for _ in range(result[count]))
+    for number, outcome in enumerate(outcomes, 1):
+        yield pgn.game_text(
+            {**event, "Round": str(number), **names, "Result": outcome, **hashes, KEY_TAG: result["key"]}
+        )
+
+
+def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, Any]:
+    """Every row of a variant has the same columns. With two players, one game's points are written as counts."""
+    is_by_seat = players > 2 and result["points"] is not None
+    pair = [None, None] if is_by_seat else result["agents"]
+    row = {"key": result["key"], "at": result["at"]}
+    for role, agent in zip(("candidate", "opponent"), pair, strict=True):
+        row |= {role: agent, f"{role}_name": labels.get(agent, agent)}
+    row |= {name: result.get(name) for name in (*COUNTS, "void", "distinct")}
+    row |= {f"shared_{seats}": result.get("shared", {}).get(str(seats)) for seats in range(2, players)}
+    for seat in range(players if players > 2 else 0):
+        agent, points = (result["agents"][seat], result["points"][seat]) if is_by_seat else (None, None)
+        column = f"seat_{seat + 1}"
+        row |= {column: agent, f"{column}_name": labels.get(agent or "", agent), f"points_{seat + 1}": points}
+    return row
+
+
+def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
+    variant = results[0]["config"]
+    if wants_csv():
+        rows = [_csv_row(result, labels, players_of(variant)) for result in results]
+        print_csv(list(rows[0]), (row.values() for row in rows))
+    elif players_of(variant) > 2:
+        raise CommandFailed(ExitCode.USAGE, f"PGN has two players, but {variant} has more; pass -o csv")
+    else:
+        for result in results:
+            sys.stdout.writelines(pgn_games(result, labels))
+
+
+@click.command()
+@run_argument()
+@cluster_command
+async def export(target: Target, run: RunName) -> None:
+    """Print a game's rated results as PGN, or as CSV.
+
+    Ordo and "elo import" read the PGN. With -o csv, each result is a row of numbers. Gate games and excluded results
+    are left out. GAME:NAME prints only the results of that run's models.
+
+    \b
+    Examples:
+      ringraft elo export hex8 > hex8.pgn
+    """
+    ratings = Ratings(target.client)
+    results = [result for result in reversed(await ratings.results(run.run)) if _counts(result)]
+    if wants_document():
+        render({"items": results})
+        return
+    if not results:
+        raise CommandFailed(ExitCode.ERROR, f"{run.run} has no rated results; `ringraft elo history` lists all results")
+    _print(results, labels_of(await ratings.all(results[0]["config"])))
+    games = sum(1 if result["points"] else sum(result[name] or 0 for name in COUNTS) for result in results)
+    click.echo(f"exported {plural(games, 'game')} of {results[0]['config']}", err=True)

@@ -1,0 +1,257 @@
+"""Reads the results in a PGN or CSV file, each with what tells it from other games."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from ringraft.base import pgn, player_name
+from ringraft.base.rows import BINARY, RowsError, as_argument, parse_rows
+from ringraft.base.schema import shown
+from ringraft.cli.support.spreadsheet import without_guard
+from ringraft.state.training.match_counts import COUNTS, PLAYERS_MAX, SHARERS
+from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, POINTS_MAX
+
+FILE_BYTES_MAX: Final = 512 << 20
+RESULTS_MAX: Final = 1_000_000
+"""The state keeps each for ``queue.retention_s``, in about 70 bytes."""
+COUNT_OF_RESULT: Final = {pgn.WIN: "wins", pgn.DRAW: "draws", pgn.LOSS: "losses"}
+CSV_RESULTS: Final = {
+    **pgn.SPELLINGS,
+    **dict.fromkeys(("1", "1.0", "1:0", "win"), pgn.WIN),
+    **dict.fromkeys(("0.5", ".5", "1/2", "½", "draw"), pgn.DRAW),
+    **dict.fromkeys(("0", "0.0", "0:1", "loss"), pgn.LOSS),
+}
+PAIR_COLUMNS: Final = (("candidate", "opponent"), ("white", "black"), ("player1", "player2"))
+READ_COLUMNS: Final = frozenset({"result", *COUNTS, *(column for pair in PAIR_COLUMNS for column in pair)})
+ID_COLUMNS: Final = ("key", "gameid")
+KEY_TAG: Final = "ResultKey"
+"""In an export, the result that a game belongs to. ``Round`` then numbers that result's games."""
+AGENT_TAGS: Final = {"White": "WhiteAgent", "Black": "BlackAgent"}
+"""In an export, the hash of a model whose tag has its name."""
+ID_TAGS: Final = (KEY_TAG, "GameId")
+TIME_TAGS: Final = ("GameStartTime", "GameEndTime", "UTCTime")
+IDENTIFYING_TAGS: Final = ("Event", "Site", "Date", "Round", "FEN", *ID_TAGS, *TIME_TAGS)
+"""Programs that annotate games add other tags, which therefore do not tell games apart."""
+UNKNOWN_PLAYERS: Final = ("", "?")
+
+
+def _agents_in(fields: Mapping[str, Any]) -> list[str]:
+    return fields.get("seats") or [fields["candidate"], fields["opponent"]]
+
+
+class Evidence(Enum):
+    """What a file says about a game, beyond its players and its result."""
+
+    ID = auto()
+    """An id, so a second copy in the file is the same game."""
+    DETAILS = auto()
+    """Moves or a time. A second copy in the file is another game, because engines repeat their games."""
+    NONE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One result of a file."""
+
+    line: int
+    fields: dict[str, Any]
+    """As ``POST /elo/import`` takes them, without ``key``."""
+    fingerprint: str
+    evidence: Evidence
+
+    @property
+    def agents(self) -> list[str]:
+        return _agents_in(self.fields)
+
+    @property
+    def games(self) -> int:
+        return 1 if "seats" in self.fields else sum(self.fields.get(name, 0) for name in COUNTS)
+
+
+@dataclass(slots=True)
+class ResultFile:
+    name: str
+    entries: list[Entry] = field(default_factory=list)
+    names: dict[str, str] = field(default_factory=dict)
+    """The names that an export has for its models, by hash."""
+    skipped: dict[str, list[int]] = field(default_factory=dict)
+    """By reason, the lines of the games that do not count."""
+    warnings: list[str] = field(default_factory=list)
+
+    def skip(self, line: int, reason: str) -> None:
+        self.skipped.setdefault(reason, []).append(line)
+
+    def add(self, line: int, fields: dict[str, Any], details: object, evidence: Evidence) -> None:
+        """``details`` has all that tells these games from others with the same ``fields``. Raises RowsError."""
+        agents = _agents_in(fields)
+        if any(agent in UNKNOWN_PLAYERS for agent in agents):
+            self.skip(line, "a player has no name")
+        elif len(set(agents)) < len(agents):
+            self.skip(line, "a player plays itself")
+        elif len(self.entries) == RESULTS_MAX:
+            raise RowsError(f"has more than {RESULTS_MAX:,} results; split it")
+        else:
+            text = msgspec.json.encode([fields, details], order="sorted")
+            self.entries.append(Entry(line, fields, hashlib.sha256(text).hexdigest(), evidence))
+
+    def player(self, line: int, text: str, label: str = "") -> str:
+        """Return the agent that ``text`` names, and note its ``label``. Raises RowsError."""
+        agent, label = player_name.normalized(text), player_name.normalized(label)
+        if agent and not player_name.is_name(agent):
+            raise RowsError(f"line {line} has the player {shown(agent)}; a name has {player_name.RULE}")
+        model, at, simulations = agent.partition("@")
+        if label != agent and player_name.is_name(name := label.removesuffix(at + simulations)):
+            self.names[model] = name
+        return agent
+
+
+def read(path: str) -> ResultFile:
+    """Read a file, or standard input for ``-``. Raises RowsError, with the file's name and the line."""
+    file = ResultFile("standard input" if path == "-" else path)
+    try:
+        data = _content(path)
+        start = pgn.decode(data[: 1 << 16])
+        is_pgn = path.lower().endswith(".pgn") or pgn.TAG_LINE.search(start) is not None
+        if is_pgn:
+            _read_pgn(data, file)
+    except OSError as error:
+        raise RowsError(f"{file.name}: cannot be read: {error.strerror}") from None
+    except (pgn.PgnError, RowsError) as error:
+        raise RowsError(f"{file.name}: {error}") from None
+    if not is_pgn:
+        table = parse_rows(data, file.name, commas="decimal")
+        file.warnings += table.warnings
+        try:
+            for line, row in zip(table.lines, table.rows, strict=True):
+                _add_row(file, line, _cells(line, row))
+        except RowsError as error:
+            raise RowsError(f"{file.name}: {error}") from None
+    return file
+
+
+def _content(path: str) -> bytes:
+    if path == "-":
+        data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+    else:
+        with Path(path).open("rb") as stream:
+            data = stream.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise RowsError(f"is larger than {FILE_BYTES_MAX >> 20} MiB; split it")
+    for signature, kind in BINARY.items():
+        if data.startswith(signature):
+            raise RowsError(f"is {kind}; give it as plain PGN or CSV")
+    return data
+
+
+def _read_pgn(data: bytes, file: ResultFile) -> None:
+    for game in pgn.read(pgn.decode(data)):
+        if game.is_cut_off:
+            file.skip(game.line, "the file ends inside the game")
+        elif (result := game.result) == pgn.UNFINISHED:
+            file.skip(game.line, "the game is unfinished")
+        else:
+            _add_game(file, game, result)
+    if not file.entries and not file.skipped:
+        raise RowsError('has no games; a game in PGN begins with tags such as [White "Stockfish 9"]')
+
+
+def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
+    tags = game.tags
+    fields: dict[str, Any] = {COUNT_OF_RESULT[result]: 1}
+    for role, (side, agent_tag) in zip(("candidate", "opponent"), AGENT_TAGS.items(), strict=True):
+        if side not in tags:
+            raise RowsError(f'the game in line {game.line} has no tag {side}; add one such as [{side} "Stockfish 9"]')
+        fields[role] = file.player(game.line, tags.get(agent_tag, tags[side]), tags[side])
+    if 0 < len(tags.get(KEY_TAG, "")) <= KEY_CHARS_MAX:
+        fields["exported_key"] = tags[KEY_TAG]
+    evidence = Evidence.NONE
+    if any(tags.get(name) for name in ID_TAGS):
+        evidence = Evidence.ID
+    elif game.moves or any(name in tags for name in TIME_TAGS):
+        evidence = Evidence.DETAILS
+    file.add(game.line, fields, [[tags.get(name) for name in IDENTIFYING_TAGS], " ".join(game.moves)], evidence)
+
+
+def _cells(line: int, row: Mapping[str, Any]) -> dict[str, str]:
+    """Return a row's cells. ``Player 1`` and ``player_1`` are the same column."""
+    cells: dict[str, str] = {}
+    for heading, value in row.items():
+        column = re.sub(r"[\s_-]", "", heading.lower())
+        if column in cells:
+            raise RowsError(f"line {line} has the column {shown(heading)} twice, in two spellings; remove one")
+        cells[column] = without_guard(as_argument(value).strip())
+    return cells
+
+
+def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
+    def player(column: str) -> str:
+        return file.player(line, cells[column], cells.get(f"{column}name", ""))
+
+    fields: dict[str, Any]
+    if seats := [number for number in range(1, PLAYERS_MAX + 1) if cells.get(f"seat{number}")]:
+        fields = {"seats": [player(f"seat{number}") for number in seats]}
+        fields["points"] = [_points(line, cells, f"points{number}") for number in seats]
+    else:
+        pair = next((pair for pair in PAIR_COLUMNS if cells.keys() >= set(pair)), None)
+        if pair is None:
+            choices = ", or ".join(" and ".join(pair) for pair in PAIR_COLUMNS)
+            raise RowsError(f"line {line} has no columns for the players; name them {choices}")
+        outcome = _outcome(line, cells)
+        if not outcome:
+            file.skip(line, "the game is unfinished")
+            return
+        fields = {"candidate": player(pair[0]), "opponent": player(pair[1]), **outcome}
+    if 0 < len(cells.get("key", "")) <= KEY_CHARS_MAX:
+        fields["exported_key"] = cells["key"]
+    if ids := [cells[column] for column in ID_COLUMNS if cells.get(column)]:
+        file.add(line, fields, ids, Evidence.ID)
+    else:
+        others = sorted((column, text) for column, text in cells.items() if text and column not in READ_COLUMNS)
+        file.add(line, fields, others, Evidence.NONE)
+
+
+def _outcome(line: int, cells: Mapping[str, str]) -> dict[str, Any]:
+    """Return the counts of a row that are not zero."""
+    if not cells.keys().isdisjoint(COUNTS):
+        counts: dict[str, Any] = {name: _count(line, cells, name) for name in (*COUNTS, "void", "distinct")}
+        shared = {str(seats): count for seats in SHARERS if (count := _count(line, cells, f"shared{seats}"))}
+        if not any(counts[name] for name in (*COUNTS, "void")):
+            return {}
+        return {name: value for name, value in (counts | {"shared": shared}).items() if value}
+    if "result" not in cells:
+        raise RowsError(f"line {line} has no column for the outcome; name one result, or three wins, draws and losses")
+    written = "".join(cells["result"].lower().split()).replace("\u2013", "-").replace(",", ".")
+    result = CSV_RESULTS.get(written or pgn.UNFINISHED)
+    if result is None:
+        fix = "write 1-0, 0-1 or 1/2-1/2, or the first player's score: 1, 0 or 0.5"
+        raise RowsError(f"line {line} has the result {shown(cells['result'])}; {fix}")
+    return {} if result == pgn.UNFINISHED else {COUNT_OF_RESULT[result]: 1}
+
+
+def _count(line: int, cells: Mapping[str, str], column: str) -> int:
+    # "1.000" may be a thousand, so only one zero may follow the point, as pandas writes it.
+    digits = re.fullmatch(r"([0-9]{1,10})(\.0)?", cells.get(column) or "0")
+    if digits is None or int(digits[1]) > GAMES_MAX:
+        fix = f"write a number of games up to {GAMES_MAX}, with digits only"
+        raise RowsError(f"line {line} has {shown(cells[column])} in the column {column}; {fix}")
+    return int(digits[1])
+
+
+def _points(line: int, cells: Mapping[str, str], column: str) -> float:
+    try:
+        points = float(cells.get(column, ""))
+    except ValueError:
+        points = math.nan
+    if not abs(points) <= POINTS_MAX:
+        raise RowsError(f"line {line} has {shown(cells.get(column, ''))} in the column {column}; write a number")
+    return points

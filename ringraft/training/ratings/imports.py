@@ -1,0 +1,50 @@
+"""How a batch of imported results is kept in the config of an item, and read from there.
+
+Each result's key derives from what identifies its games. The result log is a set by key, so a repeated import changes
+nothing, however late it comes and whichever voter takes it, and the state needs no memory of past imports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from ringraft.training.ratings.results import RECORDED, GameResult
+
+BATCH_MAX: Final = 500
+"""The most results in one item. Those of two players then fit the default limit of a config."""
+ID_PREFIX: Final = "import-"
+KEY_PREFIX: Final = "game-"
+KEY_DIGITS: Final = 32
+_KEY: Final = re.compile(rf"{KEY_PREFIX}[0-9a-f]{{{KEY_DIGITS}}}")
+
+
+def key_of(*parts: str) -> str:
+    return KEY_PREFIX + hashlib.sha256("\n".join(parts).encode()).hexdigest()[:KEY_DIGITS]
+
+
+def pack(variant: str, results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the config for results in the form of ``GameResult.of_map``. It spells each agent once."""
+    agents = list(dict.fromkeys(agent for result in results for agent in result["agents"]))
+    numbers = {agent: number for number, agent in enumerate(agents)}
+    rows = [{**result, "agents": [numbers[agent] for agent in result["agents"]]} for result in results]
+    return {"agents": agents, "config": variant, "results": rows}
+
+
+def unpack(config: Mapping[str, Any], item_id: str, at_wall_ms: int) -> list[GameResult]:
+    """Return the valid results of an item, whose config is untrusted. Their ``work_id`` is the id of the import."""
+    agents, rows = config.get("agents"), config.get("results")
+    if not isinstance(agents, list) or not isinstance(rows, list):
+        return []
+    by_number = dict(enumerate(agents))
+    import_id = item_id.partition(".")[0]
+    common = {"config": config.get("config"), "work_id": import_id, "source": RECORDED, "at_wall_ms": at_wall_ms}
+    results = []
+    for row in rows[:BATCH_MAX]:
+        match row:
+            case {"key": str(key), "agents": list(numbers)} if _KEY.fullmatch(key):
+                seats = [by_number.get(number) for number in numbers if type(number) is int]
+                results.append(GameResult.of_map({**row, **common, "agents": seats, "node": None, "gate": None}))
+    return [result for result in results if result is not None]

@@ -1,0 +1,122 @@
+"""Batches of results from elsewhere, the names of models, and search budgets in a registered game."""
+
+import json
+
+import pytest
+
+from ringraft.archive.row import to_row
+from ringraft.games import manifest
+from ringraft.state.commands import Configure, FormVoters
+from ringraft.state.model import FINAL, Command
+from ringraft.state.records import VoterRecord
+from ringraft.state.training.decide import agent_name
+from ringraft.training.history.result_table import digest_of
+from tests.api.fake_node import ApiClient, FakeCluster
+from tests.api.training.test_games import upload
+
+A, B = "ab" * 32, "cd" * 32
+RESULTS = [
+    {"key": f"game {number}", "candidate": "Stockfish 9", "opponent": "random", "wins": 1} for number in range(3)
+]
+BATCH = {"config": "hex5", "import_id": "import-1", "results": RESULTS}
+
+
+@pytest.fixture
+async def cluster(request):
+    found = FakeCluster()
+    for name in ("n1", "n2"):
+        await found.add_node(name)
+    found.lead("n1")
+    found.append(Command(Configure(found.nodes["n1"].settings.limits())))
+    if version := getattr(request, "param", None):
+        voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, version) for name in found.nodes)
+        found.append(Command(FormVoters("f", voters)))
+    else:
+        found.form()
+    yield found
+    await found.close()
+
+
+@pytest.fixture
+async def api(cluster):
+    async with ApiClient(cluster.nodes["n2"]) as found:
+        yield found
+
+
+async def archive(node):
+    machine = node.replica.machine
+    final = [item for item in machine.tables.items.values() if item.state in FINAL]
+    await node.real_archive.store([to_row(item, machine.pack(item)) for item in final], [], machine.index)
+
+
+async def test_results_count_once_even_if_a_new_leader_has_not_seen_them(cluster, api):
+    await api.post("/elo/import", BATCH | {"results": RESULTS[:2]})
+    await archive(cluster.nodes["n1"])
+    assert (await api.post("/elo/import", BATCH | {"dry_run": True}))[1]["known"] == ["import-1", "import-1", None]
+    cluster.lead("n2")
+    assert (await api.post("/elo/import", BATCH | {"import_id": "import-2"}))[1]["known"] == [None] * 3
+    digests = set()
+    for node in cluster.nodes.values():
+        await archive(node)
+        assert [(row.model, row.games) for row in await node.results.leaderboard("hex5_2p")] == [
+            ("Stockfish 9", 3),
+            ("random", 3),
+        ]
+        digests.add(digest_of(await node.results.buckets()))
+    assert len(digests) == 1
+
+
+async def test_a_voter_that_missed_an_import_fetches_it(cluster, api):
+    await api.post("/elo/import", BATCH)
+    await archive(cluster.nodes["n1"])
+    assert (await api.post("/elo/sync/trigger", {}))[1]["pulled"] == 3
+    assert (await api.post("/elo/import", BATCH))[1]["known"] == ["import-1"] * 3
+
+
+@pytest.mark.parametrize("cluster", [9], indirect=True)
+async def test_what_older_voters_cannot_read_waits_for_their_upgrade(api):
+    result = {"board_type": "hex5", "candidate": "Stockfish 9", "opponent": "random", "wins": 1}
+    requests = {"import": BATCH, "result": result, "name": {"config": "hex5", "agent": A, "name": "a"}}
+    for route, body in requests.items():
+        assert (await api.post(f"/elo/{route}", body))[1]["code"] == "upgrading", route
+    assert (await api.post("/elo/result", result | {"candidate": "stockfish-9"}))[0] == 200
+    assert (await api.post("/tournament/start", {"board_type": "hex5", "agents": [A, B]}))[0] == 200
+
+
+async def test_a_name_stands_for_its_model_and_the_names_have_a_limit(api, monkeypatch):
+    monkeypatch.setattr(agent_name, "NAMES_MAX", 1)
+    assert (await api.post("/elo/name", {"config": "hex5", "agent": A, "name": "wide"}))[0] == 200
+    assert (await api.post("/elo/name", {"config": "hex5", "agent": B, "name": "deep"}))[1]["code"] == "queue_full"
+    _, started, _ = await api.post("/tournament/start", {"board_type": "hex5", "agents": ["wide", "wide@800", B]})
+    _, status, _ = await api.get(f"/tournament/status?id={started['id']}")
+    assert status["agent_names"] == {A: "wide", f"{A}@800": "wide@800"}
+
+
+def game(command, **match):
+    stage = {"command": ["match", "{candidate}", "{opponent}", *command], **match}
+    return json.dumps({"name": "mine", "params": {"visits": 16}, "match": stage})
+
+
+async def test_a_registered_game_takes_a_search_budget_once_it_says_how(cluster, api, tmp_path):
+    plan = {"board_type": "mine", "agents": [f"{A}@800", A]}
+    await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=game([])))
+    status, refusal, _ = await api.post("/tournament/start", plan)
+    assert status == 422 and "match.simulations" in refusal["detail"]
+    await api.post(
+        "/games", await upload(cluster.nodes["n1"], tmp_path, text=game([], warm=True, simulations="visits"))
+    )
+    assert (await api.post("/tournament/start", plan))[0] == 200
+    assert cluster.nodes["n1"].replica.machine.tables.games["mine"].needs_release_6
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (game(["{candidate_simulations}"]), "has no default"),
+        (game([], simulations="nodes"), "declared under params"),
+        (game(["{candidate_simulations}"], simulations="visits"), "add {opponent_simulations}"),
+    ],
+)
+def test_a_search_budget_that_would_not_reach_the_program_is_refused(text, message):
+    with pytest.raises(manifest.ManifestError, match=message):
+        manifest.parse(text.encode())

@@ -1,0 +1,189 @@
+"""``ringraft elo import``, ``export`` and ``name`` against a real node. Each test has a variant of its own."""
+
+import csv
+import io
+import itertools
+import json
+import random
+import re
+
+import pytest
+
+from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.training import result_import
+from ringraft.client.ratings import Ratings
+
+NUMBERS = itertools.count()
+HOSTILE = '=SUM(1;-2) "x\\" <b>'
+
+
+class Variant:
+    def __init__(self, live, directory, players=2):
+        self.live, self.directory, self.name = live, directory, f"game{next(NUMBERS)}_{players}p"
+
+    def elo(self, command, *words):
+        code, out, err = self.live("elo", command, self.name, *words)
+        assert code == 0, err
+        return out
+
+    def path(self, text, name="results"):
+        (self.directory / name).write_text(text)
+        return str(self.directory / name)
+
+    def load(self, text, *words):
+        return json.loads(self.elo("import", self.path(text), "--json", *words))
+
+    def board(self, *fields):
+        rows = json.loads(self.elo("leaderboard", "--json"))["items"]
+        return {row["agent"]: tuple(row[name] for name in fields or ("wins", "draws", "losses")) for row in rows}
+
+
+@pytest.fixture
+def variant(live, tmp_path):
+    return Variant(live, tmp_path)
+
+
+def game(white="Stockfish 9", black="random", result="1-0", moves="1. e4 e5"):
+    return f'[White "{white}"]\n[Black "{black}"]\n[Result "{result}"]\n\n{moves} {result}\n\n'
+
+
+def table(*results):
+    return "White,Black,Result\n" + "".join(f"a,b,{result}\n" for result in results)
+
+
+def test_games_with_moves_count_once_in_whichever_file(variant):
+    first = game() + game() + game(result="0-1")
+    assert variant.load(first)["games"] == 3
+    assert variant.load(first.replace("e4", "e4 {annotated later}"))["games"] == 0
+    grown = variant.load(game(moves="1. d4") + first + game(result="*") + game(black="Stockfish 9") + game()[:-6])
+    assert (grown["games"], grown["known_games"], grown["skipped"]) == (1, 3, 3)
+    assert variant.load(first + game())["games"] == 1
+    assert variant.load(first, "--id", "second machine")["games"] == 3
+    assert variant.board()["Stockfish 9"] == (6, 0, 2)
+
+
+def test_bare_results_count_once_only_in_a_file_that_repeats_or_continues_another(variant):
+    monday, tuesday = ["1-0", "1-0", "0-1"], ["1", "1", "0.5", "0"]
+    assert variant.load(table(*monday))["games"] == 3
+    other = variant.load(table(*tuesday))
+    assert other["games"] == 4 and "line 4 differs" in other["warnings"][0]
+    assert [variant.load(table(*results))["games"] for results in (monday, tuesday, monday[:2])] == [0, 0, 0]
+    assert [variant.load(table(*results, "1-0"))["games"] for results in (monday, tuesday, monday)] == [1, 1, 0]
+    assert [variant.load(f"date,white,black,result\n{day},a,b,1-0\n")["games"] for day in ("Mon", "Tue")] == [1, 1]
+    assert variant.board()["a"] == (8, 1, 2)
+
+
+def test_an_interrupted_import_is_completed_under_the_same_id(variant, monkeypatch):
+    monkeypatch.setattr(result_import, "BATCH_MAX", 2)
+    send, writes = Ratings.import_results, itertools.count()
+
+    async def interrupted(*arguments, **fields):
+        if not fields.get("dry_run") and next(writes) == 1:
+            raise OSError("the cable was pulled")
+        return await send(*arguments, **fields)
+
+    monkeypatch.setattr(Ratings, "import_results", interrupted)
+    text = table(*["1-0"] * 5)
+    with pytest.raises(OSError, match="cable"):
+        variant.load(text)
+    done = variant.load(text)
+    assert (done["games"], done["known_from"]) == (3, [done["id"]])
+    assert variant.board()["a"] == (5, 0, 0)
+
+
+def test_a_wrong_import_is_taken_out_and_its_corrected_file_counts_once(variant):
+    right = game(moves="1. c4")
+    wrong = variant.load(right + game(white="Stokfish 9"))
+    variant.elo("exclude", "--item", wrong["id"])
+    assert variant.board() == {}
+    corrected = variant.load(right + game())
+    assert corrected["games"] == 1 and "--again" in corrected["warnings"][0]
+    assert [variant.load(right + game(), "--again")["games"] for _ in range(2)] == [1, 0]
+    assert variant.load(right + game())["warnings"] == []
+    assert variant.board() == {"Stockfish 9": (2, 0, 0), "random": (0, 0, 2)}
+    variant.elo("exclude", "--agent", "Stockfish 9")
+    assert variant.board() == {}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (table("1-0", "Jan-00"), "line 3 has the result"),
+        ("a,b,result\nx,y,1-0\n", "line 2 has no columns for the players"),
+        ("candidate,opponent,wins\nx,y,1\nx,y,1.000\n", "line 3 has .1.000. in the column wins"),
+        (game() + game(white="x" * 81), "line 7 has the player"),
+        (game() + game("AB" * 32, "ab" * 32), "line 7: opponent is the same agent"),
+        ("seat 1,seat 2,seat 3,points 1,points 2,points 3\na,b,c,1,0,0\n", "line 2: seats has 3 entries for 2"),
+    ],
+)
+def test_a_file_with_a_fault_adds_nothing(variant, text, message):
+    code, _, err = variant.live("elo", "import", variant.name, variant.path(text))
+    assert code == ExitCode.ERROR and re.search(message, err), err
+    assert variant.board() == {}
+
+
+def test_batches_shrink_until_long_names_fit(variant):
+    names = [f"{number:080}" for number in range(600)]
+    rows = "".join(f"{first},{second},1-0\n" for first, second in zip(names[::2], names[1::2], strict=True))
+    assert variant.load("white,black,result\n" + rows)["games"] == 300
+
+
+@pytest.mark.parametrize("form", [(), ("-o", "csv")])
+def test_an_export_gives_another_variant_the_same_ratings_and_names(variant, form):
+    model, rng = "ab" * 32, random.Random(0)
+    players = ["random", "Zoë 2", HOSTILE]
+    variant.load("".join(game(*rng.sample(players, 2), rng.choice(["1-0", "0-1", "1/2-1/2"])) for _ in range(30)))
+    variant.elo("result", f"{model}@800", HOSTILE, "--wins", "7", "--draws", "2", "--losses", "1")
+    variant.elo("name", model, "wide net")
+    exported = variant.elo("export", *form)
+    copy = Variant(variant.live, variant.directory)
+    assert [one.load(exported)["games"] for one in (copy, copy, variant)] == [40, 0, 0]
+    fields = ("name", "elo", "error", "wins", "draws", "losses")
+    assert copy.board(*fields) == variant.board(*fields)
+    assert copy.board("name")[f"{model}@800"] == ("wide net@800",) and HOSTILE in copy.board()
+
+
+def test_results_of_four_players_make_a_round_trip_as_csv(live, tmp_path):
+    first, second = (Variant(live, tmp_path, players=4) for _ in range(2))
+    first.load("candidate,opponent,wins,draws,losses,shared_2,void\na,random,9,4,20,3,2\n")
+    first.elo("result", "a", "b", "c", "random", "--points", "3,1,0,0")
+    assert live("elo", "export", first.name)[0] == ExitCode.USAGE
+    assert second.load(first.elo("export", "-o", "csv"))["games"] == 34
+    assert second.board("elo", "error") == first.board("elo", "error")
+    history = json.loads(second.elo("history", "--json"))["items"]
+    assert sorted((row["void"], row["shared"]) for row in history) == [(0, {}), (2, {"2": 3})]
+
+
+def test_csv_keeps_its_columns_and_adds_plain_numbers(variant):
+    variant.elo("result", HOSTILE, "random", "--wins", "2", "--losses", "1")
+    [result] = csv.DictReader(io.StringIO(variant.elo("history", "-o", "csv")))
+    assert list(result)[:9] == ["VARIANT", "ENDED", "AGENTS", "RESULT", "RATED", "WORK ID", "GATE", "NODE", "AUTHOR"]
+    assert [result[name] for name in ("WINS", "DRAWS", "LOSSES", "AGENT 2")] == ["2", "0", "1", "random"]
+    assert result["AGENT 1"].startswith("'=SUM(1;'-2)")
+    _, anchor = csv.DictReader(io.StringIO(variant.elo("leaderboard", "-o", "csv")))
+    assert (anchor["±"], float(anchor["ERROR"]), anchor["PINNED"]) == ("pinned", 0, "true")
+    item = next(csv.DictReader(io.StringIO(variant.live("work", "list", "--state", "COMPLETED", "-o", "csv")[1])))
+    assert float(item["AGE SECONDS"]) >= 0 and item["TRY"] == f"{item['TRY COUNT']}/{item['TRY LIMIT']}"
+
+
+def test_checkpoints_in_a_tournament_are_shown_by_their_files_names(live, tmp_path):
+    models = []
+    for path in (tmp_path / name for name in ("a/net.pt", "b/net.pt", "c/epoch-3.pt", "d/random")):
+        path.parent.mkdir()
+        path.write_text(str(path))
+        models.append(live("data", "put", str(path))[1].strip())
+    agents = [*models, f"{models[2]}@800", "random"]
+    plan = live("tournament", "start", "hex5", f"agents={json.dumps(agents)}")[1].strip()
+    live("tournament", "cancel", plan)
+    names = [f"net.pt-{models[0][:8]}", f"net.pt-{models[1][:8]}", "epoch-3.pt", f"random-{models[3][:8]}"]
+    status = json.loads(live("tournament", "status", plan, "--json")[1])
+    assert status["agent_names"] == dict(zip(agents, [*names, "epoch-3.pt@800"], strict=False))
+    assert live("elo", "result", "hex5", "epoch-3.pt@800", names[0], "--wins", "1")[0] == 0
+    assert "epoch-3.pt@800 : " + names[0] in live("elo", "history", "hex5")[1]
+    best, _ = csv.DictReader(io.StringIO(live("elo", "leaderboard", "hex5", "-o", "csv")[1]))
+    assert (best["AGENT"], best["NAME"]) == (f"{models[2]}@800", "epoch-3.pt@800")
+    live("elo", "result", "hex5", "my engine", "random", "--wins", "1")
+    for taken in ("epoch-3.pt", "mcts-8", "best", "my engine", "x@8"):
+        assert live("elo", "name", "hex5", models[0], taken)[0] == ExitCode.ERROR, taken
+    assert live("elo", "name", "hex5", "epoch-3.pt", "--remove")[0] == 0
+    assert f"{models[2][:12]}@800" in live("elo", "leaderboard", "hex5")[1]
