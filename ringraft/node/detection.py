@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from ringraft.base.clock import Clock
 from ringraft.membership.base import MemberState
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector
 from ringraft.membership.heartbeat import VoterMembership
 from ringraft.membership.sightings import HybridDetector, SwimDetector
-from ringraft.membership.swim import Swim
 from ringraft.membership.worker import WorkerMembership
 from ringraft.settings.choices import MembershipMode
+
+if TYPE_CHECKING:
+    from ringraft.membership.swim import Swim
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +28,7 @@ class Detection:
         self,
         *,
         membership: VoterMembership | WorkerMembership,
-        make_swim: Callable[[], Swim | None],
+        make_swim: Callable[[], Awaitable[Swim | None]],
         grace_s: float,
         clock: Clock,
     ) -> None:
@@ -80,7 +83,7 @@ class Detection:
                 self._membership.announce_swim("")
             return HeartbeatDetector()
         if self.swim is None:
-            swim = self._make_swim()
+            swim = await self._make_swim()
             if swim is None:
                 return HeartbeatDetector()
             self.has_run_swim = True

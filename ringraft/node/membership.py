@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import aiohttp
 
@@ -16,7 +17,7 @@ from ringraft.consensus.base import Consensus
 from ringraft.membership.base import Membership, MemberState, Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.http import HttpTransport
-from ringraft.membership.swim import Swim, SwimEndpoint, SwimRefused, SwimTimers, swim_key
+from ringraft.membership.swim_setup import SwimEndpoint, SwimRefused, SwimTimers, swim_key
 from ringraft.membership.table import MEMBERS_MAX, Timers
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
@@ -25,6 +26,9 @@ from ringraft.settings.derive import SWIM_PORT_OFFSET
 from ringraft.settings.tree import NodeEntry, Settings
 from ringraft.telemetry.metrics import Metrics
 from ringraft.tls.channel import CLEAR, Channel
+
+if TYPE_CHECKING:
+    from ringraft.membership.swim import Swim
 
 log = logging.getLogger(__name__)
 
@@ -120,12 +124,12 @@ def build_detection(
     def seeds() -> Mapping[str, str]:
         return {**_presumed_seeds(context.voters, context.settings.cluster.nodes), **membership.swim_seeds()}
 
-    def make() -> Swim | None:
+    async def make() -> Swim | None:
         place = _swim_endpoint(context.settings, context.own.addresses[0])
         if place is None:
             log.warning("SWIM needs the cluster secret; this node uses heartbeats only action=swim_without_secret")
             return None
-        return Swim(
+        return (await asyncio.to_thread(_import_swim))(
             place=place,
             timers=swim_timers,
             clock=context.clock,
@@ -136,6 +140,18 @@ def build_detection(
         )
 
     return Detection(membership=membership, make_swim=make, grace_s=timers.grace_s, clock=context.clock)
+
+
+def _import_swim() -> type[Swim]:
+    """Load SWIM's library, which only a node that runs SWIM needs. It blocks. Raises SwimRefused."""
+    try:
+        from ringraft.membership.swim import Swim
+    except ImportError as fault:
+        raise SwimRefused(
+            f"SWIM needs the package kinship, which does not load ({fault}); "
+            "reinstall it, or set membership.mode to http"
+        ) from fault
+    return Swim
 
 
 def _timers(settings: Settings) -> Timers:

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from ringraft.base.datadir import StartRefused
-from ringraft.membership.swim import SwimRefused
+from ringraft.membership.swim_setup import SwimRefused
 from ringraft.node.detection import Detection
 from ringraft.node.voter import Voter
 from ringraft.settings.choices import MembershipMode

@@ -17,7 +17,7 @@ from ringraft.membership.sightings import (
     metadata,
     read_member,
 )
-from ringraft.membership.swim import SwimTimers, swim_key
+from ringraft.membership.swim_setup import SwimTimers, swim_key
 from ringraft.membership.table import FORGET_S, MemberTable, Timers
 from tests.waiting import HANG_S
 
@@ -123,7 +123,8 @@ def test_the_key_is_hkdf_and_the_timers_have_an_order():
 JOINED_EARLY = """
 import asyncio
 from ringraft.base.clock import SystemClock
-from ringraft.membership.swim import Swim, SwimEndpoint, SwimTimers
+from ringraft.membership.swim import Swim
+from ringraft.membership.swim_setup import SwimEndpoint, SwimTimers
 from ringraft.node.process import exit_immediately
 from tests.membership.test_detectors import report
 
