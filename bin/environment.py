@@ -24,6 +24,8 @@ ROOT = Path(__file__).resolve().parent.parent
 LOCKS = {"run": ("run",), "test": ("run", "test"), "docs": ("run", "docs")}
 """The lock files that each environment satisfies. The test and docs locks include the run lock."""
 MARKER = "ringraft-environment.json"
+FROM_SOURCE = "pysyncobj" if sys.version_info < (3, 15) else "pysyncobj,pyyaml"
+"""The locked packages without a wheel for this Python, as in ``ringraft/fleet/onhost/packages.py``."""
 
 
 def main() -> int:
@@ -51,11 +53,18 @@ def main() -> int:
 def has_all(name: str) -> bool:
     """Return True if this interpreter has the lock's packages at their versions, ignoring those for other Pythons."""
     lock = (ROOT / "requirements" / f"{name}.txt").read_text()
-    pinned = re.findall(r"^([A-Za-z0-9_.-]+)==(\S+) \\$", lock, re.MULTILINE)
+    lines = re.findall(r"^([A-Za-z0-9_.-]+)==(\S+) (?:; (.+) )?\\$", lock, re.MULTILINE)
+    pinned = [(package, wanted) for package, wanted, marker in lines if is_for_this_python(marker)]
     try:
         return all(importlib.metadata.version(package) == wanted for package, wanted in pinned)
     except importlib.metadata.PackageNotFoundError:
         return False
+
+
+def is_for_this_python(marker: str) -> bool:
+    """Return True if a lock's marker is empty, or only has bounds on Python's version that this one meets."""
+    bounds = [re.fullmatch(r"python_full_version (<|>=) '3\.(\d+)'", part) for part in marker.split(" and ") if part]
+    return all(bound and (sys.version_info[1] < int(bound[2])) == (bound[1] == "<") for bound in bounds)
 
 
 def is_ready(directory: Path, name: str) -> bool:
@@ -117,9 +126,9 @@ def install(directory: Path, name: str) -> None:
     """Install the lock file's packages with hash checking. Raises CalledProcessError if pip fails."""
     pip = [str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
     pip += ["--no-input", "--require-hashes", "--only-binary", ":all:"]
-    # pysyncobj has no wheel. It is built with the setuptools of the build lock, without build isolation, so that every
+    # Packages without a wheel are built with the setuptools of the build lock, without build isolation, so that every
     # download is checked against a hash.
-    for lock, more in (("build", []), (name, ["--no-binary", "pysyncobj", "--no-build-isolation"])):
+    for lock, more in (("build", []), (name, ["--no-binary", FROM_SOURCE, "--no-build-isolation"])):
         requirement = ["--requirement", str(ROOT / "requirements" / f"{lock}.txt")]
         subprocess.run([*pip, *more, *requirement], check=True, stdin=subprocess.DEVNULL, stdout=sys.stderr)
 

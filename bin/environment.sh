@@ -3,14 +3,25 @@
 
 root=$(CDPATH= cd -- "$(dirname -- "$0")/.." && pwd)
 
-find_python() {
-    for candidate in ${RINGRAFT_PYTHON:+"$RINGRAFT_PYTHON"} python3 python3.13 python3.12 python3.11 python3.14 python; do
+# Prints the first of the further arguments that is a Python from 3.11 on, and older than 3.$1.
+first_python() {
+    limit=$1
+    shift
+    for candidate in "$@"; do
         if command -v "$candidate" >/dev/null 2>&1 &&
-            "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
+            "$candidate" -c "import sys; sys.exit(not (3, 11) <= sys.version_info < (3, $limit))" >/dev/null 2>&1; then
             command -v "$candidate"
             return 0
         fi
     done
+    return 1
+}
+
+find_python() {
+    first_python 99 ${RINGRAFT_PYTHON:+"$RINGRAFT_PYTHON"} && return
+    # From 3.15 on, the lock lacks OpenSpiel, which the demo needs.
+    first_python 15 python3 python3.13 python3.12 python3.11 python3.14 python && return
+    first_python 99 python3 python3.15 python && return
     echo "ringraft needs Python 3.11 or newer and found none on PATH; install one, or set RINGRAFT_PYTHON to it" >&2
     return 1
 }

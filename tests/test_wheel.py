@@ -23,30 +23,6 @@ from ringraft.release import archives
 from tests.waiting import HANG_S
 
 ROOT = Path(__file__).resolve().parent.parent
-EVERY_HELP = """
-import click
-from ringraft.cli.main import ringraft
-
-def show(command, words):
-    assert ringraft.main([*words, "--help"], "ringraft", standalone_mode=False) == 0
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            show(command.get_command(context, name), [*words, name])
-
-show(ringraft, [])
-"""
-EVERY_IMPORT = """
-import importlib, json, pkgutil, ringraft
-
-failed = {}
-for module in pkgutil.walk_packages(ringraft.__path__, "ringraft."):
-    try:
-        importlib.import_module(module.name)
-    except ModuleNotFoundError as error:
-        failed[module.name] = error.name
-print(json.dumps(failed))
-"""
 
 
 class Installed:
@@ -121,6 +97,11 @@ def installed(tmp_path_factory):
     return made
 
 
+@pytest.fixture(scope="module")
+def loaded(installed):
+    return installed.output("python", "-P", ROOT / "tests" / "load_everything.py")
+
+
 def test_every_file_of_the_package_is_installed(installed):
     def contents(root):
         files = (path for path in (root / "ringraft").rglob("*") if path.is_file() and "__pycache__" not in path.parts)
@@ -156,9 +137,9 @@ def test_a_joining_machine_gets_the_same_release_as_from_a_checkout_without_the_
     assert installed.output("python", "-c", program).strip() == archives.describe().release_id
 
 
-def test_only_the_modules_of_an_extra_need_it(installed):
+def test_only_the_modules_of_an_extra_need_it(loaded):
     """The node, the API and the commands import parts of ``training``, so those parts must not need OpenSpiel."""
-    failed = json.loads(installed.output("python", "-c", EVERY_IMPORT))
+    failed = json.loads(loaded.splitlines()[-1])
     others = {module: needs for module, needs in failed.items() if not module.startswith("ringraft.training.")}
     assert others == {
         "ringraft.fleet.login": "asyncssh",
@@ -169,10 +150,9 @@ def test_only_the_modules_of_an_extra_need_it(installed):
     assert "pyspiel" in failed.values()
 
 
-def test_every_command_shows_its_help(installed):
-    shown = installed.output("python", "-c", EVERY_HELP)
+def test_every_command_shows_its_help(loaded):
     for command in ("demo", "work add", "fleet deploy", "node members add"):
-        assert f"Usage: ringraft {command} " in shown
+        assert f"Usage: ringraft {command} " in loaded
 
 
 @pytest.mark.parametrize(
@@ -197,6 +177,14 @@ def test_a_command_that_needs_an_extra_says_how_to_install_it(installed, words, 
 @pytest.mark.parametrize("program", ["ringraft", "ringraft-voter", "ringraft-worker"])
 def test_each_program_takes_the_short_help_option(installed, program):
     assert f"Usage: {program} " in installed.output(program, "-h")
+
+
+def test_a_python_without_openspiel_is_told_which_to_use_and_not_to_install_it(installed):
+    program = "import sys; from ringraft.base import extras; sys.version_info = (3, 15, 0); "
+    games = installed.output("python", "-c", program + "print(extras.missing_for_built_in_games())")
+    assert "no wheels for Python 3.15" in games and "Python 3.14 or older" in games
+    others = installed.output("python", "-c", program + "print(extras.install_hint('selfplay'))")
+    assert "cmaes" in others and "open-spiel" not in others
 
 
 def test_planning_cmaes_names_the_extra(installed):

@@ -16,12 +16,27 @@ import tomllib
 from pathlib import Path
 
 PYPROJECT = Path(__file__).resolve().parents[2] / "pyproject.toml"
+BELOW_PYTHON = re.compile(r"""python_version < ['"](\d+)\.(\d+)['"]""")
+"""The only marker that ringraft's own requirements use."""
 
 
 def missing_extra(extra: str, *modules: str) -> str | None:
     """Return None if all ``modules`` can be imported. Otherwise return an install hint that names the missing ones."""
     absent = [name for name in modules if importlib.util.find_spec(name) is None]
     return f"{install_hint(extra)} (not found: {', '.join(absent)})" if absent else None
+
+
+def missing_for_built_in_games() -> str | None:
+    """Return None if the built-in games can run. Otherwise return what they need, as ``missing_extra`` does."""
+    barred = [line for line in _declared("selfplay") if not _is_for_this_python(line)]
+    if barred and importlib.util.find_spec("pyspiel") is None:
+        ((major, minor),) = BELOW_PYTHON.findall(barred[0])
+        return (
+            f"OpenSpiel, which has no wheels for Python {sys.version_info[0]}.{sys.version_info[1]}; install "
+            f"ringraft[selfplay] with Python {major}.{int(minor) - 1} or older, or in a clone set RINGRAFT_PYTHON to "
+            "such a Python. Your own games and the examples do not need it"
+        )
+    return missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
 
 
 def install_hint(extra: str) -> str:
@@ -33,10 +48,16 @@ def install_hint(extra: str) -> str:
 
 
 def requirements(extra: str | None) -> list[str]:
-    """Return an extra's requirements from the checkout, or else from the installed metadata.
+    """Return an extra's requirements for this Python. None stands for those that ringraft always has."""
+    return [line.partition(";")[0].strip() for line in _declared(extra) if _is_for_this_python(line)]
 
-    None stands for the requirements that ringraft always has. Empty if neither source exists.
-    """
+
+def _is_for_this_python(requirement: str) -> bool:
+    return all(sys.version_info[:2] < (int(major), int(minor)) for major, minor in BELOW_PYTHON.findall(requirement))
+
+
+def _declared(extra: str | None) -> list[str]:
+    """Return the requirements with their markers from the checkout, or else from the installed metadata, if any."""
     if PYPROJECT.is_file():
         project = tomllib.loads(PYPROJECT.read_text("utf-8")).get("project", {})
         if project.get("name") == "ringraft":
@@ -47,8 +68,7 @@ def requirements(extra: str | None) -> list[str]:
         return []
     if extra is None:
         return [line for line in declared if "extra ==" not in line]
-    found = (re.fullmatch(rf"(.+?)\s*;\s*extra == ['\"]{extra}['\"]", line) for line in declared)
-    return [match[1] for match in found if match]
+    return [line for line in declared if re.search(rf"extra == ['\"]{extra}['\"]", line)]
 
 
 def _installer() -> list[str]:

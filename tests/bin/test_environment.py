@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,9 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from packaging.requirements import Requirement
 
+from ringraft.fleet.onhost import packages
 from tests.waiting import HANG_S
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -28,6 +31,11 @@ def environment() -> ModuleType:
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
+
+
+def locked(name: str, **platform: str) -> list[Requirement]:
+    lines = re.findall(r"^(\w.*) \\$", (ROOT / "requirements" / f"{name}.txt").read_text(), re.MULTILINE)
+    return [one for one in map(Requirement, lines) if one.marker is None or one.marker.evaluate(platform)]
 
 
 def finished(environment: ModuleType, directory: Path, *locks: str) -> None:
@@ -95,11 +103,47 @@ def test_missing_python_gives_a_clear_error(tmp_path: Path) -> None:
 def test_interpreter_that_has_every_locked_package_is_used_as_it_is(
     environment: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pinned = dict(re.findall(r"^(\S+)==(\S+) \\$", (ROOT / "requirements" / "run.txt").read_text(), re.MULTILINE))
+    pinned = {one.name: next(iter(one.specifier)).version for one in locked("run")}
     monkeypatch.setattr(environment.importlib.metadata, "version", pinned.__getitem__)
     assert environment.has_all("run")
-    monkeypatch.setitem(pinned, "aiohttp", "0.0.1")
-    assert not environment.has_all("run")
+    for package in pinned.keys() & {"aiohttp", "numpy", "open-spiel"}:
+        with monkeypatch.context() as changed:
+            changed.setitem(pinned, package, "0.0.1")
+            assert not environment.has_all("run")
+
+
+@pytest.mark.parametrize("name", ["run", "test", "docs"])
+def test_locks_have_openspiel_only_for_the_pythons_that_it_has_wheels_for(name: str) -> None:
+    for version, has_it in (("3.11.0", True), ("3.14.9", True), ("3.15.0", False)):
+        assert ("open-spiel" in {one.name for one in locked(name, python_full_version=version)}) == has_it
+
+
+def test_scripts_and_hosts_build_the_same_packages_from_source(environment: ModuleType, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "version_info", (3, 15, 0))
+    found = {runpy.run_path(module.__file__)["FROM_SOURCE"] for module in (environment, packages)}
+    assert found == {"pysyncobj,pyyaml"}
+
+
+@pytest.mark.parametrize(
+    ("installed", "named", "chosen"),
+    [
+        ({"python3": 15, "python3.13": 13}, "", "python3.13"),
+        ({"python3": 15, "python3.13": 13}, "python3", "python3"),
+        ({"python3": 12, "python3.13": 13}, "", "python3"),
+        ({"python3": 10, "python3.15": 15}, "", "python3.15"),
+    ],
+)
+def test_scripts_prefer_a_python_that_runs_the_demo(tmp_path: Path, installed, named: str, chosen: str) -> None:
+    (tmp_path / "dirname").symlink_to(str(shutil.which("dirname")))
+    for name, minor in installed.items():
+        check = f'exec "{sys.executable}" -IS -c "import sys; sys.version_info = (3, {minor}, 0); $2"'
+        (tmp_path / name).write_text(f'#!/bin/sh\n[ "$1" != -c ] || {check}\necho {name}\n')
+        (tmp_path / name).chmod(0o755)
+    command = [str(shutil.which("sh")), "-c", 'needs=run; . "$0"; echo $python', str(ROOT / "bin" / "environment.sh")]
+    assert (
+        subprocess.check_output(command, env={"PATH": str(tmp_path), "RINGRAFT_PYTHON": named}, text=True)
+        == f"{chosen}\n"
+    )
 
 
 @pytest.mark.parametrize("runner", [["sh"], [sys.executable], []])

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.approval import adopt_restored
-from ringraft.base.extras import missing_extra
+from ringraft.base.extras import missing_for_built_in_games
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken, usable_cpus
 from ringraft.cli.demo.rundir import RunDirectory, private_directory
 from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
@@ -275,7 +275,7 @@ def _print_next_steps(cluster: LocalCluster, leader_id: str, secret_file: str | 
     # In a checkout, the command is the script in bin/.
     name = "bin/ringraft" if sys.argv[0].endswith("__main__.py") else "ringraft"
     echo_err("next, in another terminal:")
-    absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
+    absent = missing_for_built_in_games()
     if absent is None:
         echo_err(f"  {name} work add selfplay board_type=hex8 num_players=2 num_games=100{addr}")
     else:

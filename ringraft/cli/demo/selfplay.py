@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from ringraft.base.extras import missing_extra
+from ringraft.base.extras import missing_for_built_in_games
 from ringraft.cli.cluster.status import cluster_status
 from ringraft.cli.demo.local_cluster import LocalCluster, usable_cpus
 from ringraft.cli.demo.loop import LoopPlan, LoopReport, play_loop
@@ -193,7 +193,7 @@ def demo(
       ringraft demo
       ringraft demo --loop --generations 3
     """
-    if hint := missing_extra("selfplay", "pyspiel", "numpy", "cmaes"):
+    if hint := missing_for_built_in_games():
         raise CommandFailed(ExitCode.ERROR, f"the demo's games need {hint}")
     if voters < 3 and not no_kill:
         raise click.UsageError(f"{plural(voters, 'voter')} cannot survive a kill; use 3 or more, or --no-kill")

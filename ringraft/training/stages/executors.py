@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import approval
-from ringraft.base.extras import missing_extra
+from ringraft.base.extras import missing_for_built_in_games
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import INPUTS
 from ringraft.games.stage import with_stage
@@ -33,7 +33,7 @@ RESOLVERS: Final[Mapping[str, Resolver]] = {
 
 def built_in_executors(approved_dir: Path | None = None) -> Executors:
     """Return the built-in executors. With ``approved_dir``, only game bundles that are approved there may run."""
-    absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
+    absent = missing_for_built_in_games()
     plan = Executor(
         WORK_TYPE,
         entry_point="ringraft.training.planners.planning:run",
