@@ -1,4 +1,4 @@
-"""Detects missing optional dependencies ("extras"), and builds the command that installs them.
+"""Detects missing optional dependencies ("extras"), and builds the commands that install packages.
 
 ringraft is not on a package index, so the command lists the extra's own requirements. A command that named ringraft
 could download an unrelated package of that name.
@@ -45,6 +45,12 @@ def install_hint(extra: str) -> str:
     if not needed:
         return f"the extra ringraft[{extra}]; run `pip install '.[{extra}]'` in a clone of ringraft"
     return f"the extra ringraft[{extra}]; run `{shlex.join([*_installer(), *needed])}`"
+
+
+def reinstall_command(package: str) -> str:
+    """Return the command that installs a required package anew, in a version that ringraft admits."""
+    needed = next((line for line in requirements(None) if re.match(rf"{package}[<>=]", line)), package)
+    return shlex.join([*_installer(), "--force-reinstall", needed])
 
 
 def requirements(extra: str | None) -> list[str]:

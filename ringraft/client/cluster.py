@@ -9,6 +9,7 @@ import secrets
 import ssl
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -27,7 +28,7 @@ from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
 from ringraft.reach.proxies import BODY_LIMIT_CAUSE, NoNodeBehindProxy, is_body_limit, require_node
 from ringraft.telemetry.trace import trace_headers, traced_request
-from ringraft.tls.channel import trusting
+from ringraft.tls.channel import speaks_tls, trusting
 
 if TYPE_CHECKING:
     from ringraft.responses.cluster import Problems
@@ -45,7 +46,8 @@ ANSWER_MARGIN_S: Final = 0.25
 NODE_TIMEOUT_MAX_S: Final = 30.0
 """The largest request timeout that a node accepts."""
 CONNECTIONS_MAX: Final = 256
-PLAIN_HINT: Final = "; a node with certificates needs https:// and --ca-file"
+SPEAKS_TLS: Final = "it speaks TLS; use https:// and --ca-file"
+HUNG_UP: Final = "it closed the connection without an answer; if that goes on, see the node's log"
 UNTRUSTED: Final = "its certificate is not trusted"
 UNKNOWN_AUTHORITY_FIX: Final = "pass the cluster's CA with --ca-file"
 CERTIFICATE_FIXES: Final = {
@@ -124,6 +126,8 @@ class Client:
         self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
         self._has_answer = False
+        self._speaks_tls: dict[str, bool] = {}
+        """What a handshake has shown of the addresses that hung up before the first answer."""
         self._try_s = TRY_S
         self._patience_s = 0.0
         self._timed_out: set[str] = set()
@@ -432,10 +436,23 @@ class Client:
                 self._timed_out.clear()
                 self._try_s = min(TRY_S_MAX, 2 * self._try_s)
             raise Unreachable(f"{address} gave no answer within {try_s:.1f} s", "unknown") from error
+        except aiohttp.ServerDisconnectedError as error:
+            self._address_health.failed(address)
+            is_tls = await self._wants_tls(url, begun_s + try_s - time.monotonic())
+            raise Unreachable(f"{address}: {SPEAKS_TLS if is_tls else HUNG_UP}", "unknown") from error
         except (aiohttp.ClientError, OSError) as error:
             self._address_health.failed(address)
-            hint = PLAIN_HINT if url.scheme == "http" and isinstance(error, aiohttp.ServerDisconnectedError) else ""
-            raise Unreachable(f"{address}: {error or type(error).__name__}{hint}", "unknown") from error
+            raise Unreachable(f"{address}: {str(error) or type(error).__name__}", "unknown") from error
+
+    async def _wants_tls(self, url: URL, left_s: float) -> bool:
+        """Whether TLS is the reason why a node has hung up. A client that has had an answer has the right scheme."""
+        if url.scheme != "http" or self._has_answer or self._connector is not None:
+            return False
+        if url.authority not in self._speaks_tls:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(TRY_S, left_s)):
+                    self._speaks_tls[url.authority] = await speaks_tls(url.host or "", url.port or 0)
+        return self._speaks_tls.get(url.authority, False)
 
     def session(self) -> aiohttp.ClientSession:
         """The shared HTTP session, created on first use inside the running loop."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import aiohttp
-from aiohttp.client_proto import ResponseHandler
-from aiohttp.client_reqrep import ConnectionKey
 
 
 class LifoConnector(aiohttp.TCPConnector):
@@ -12,10 +12,12 @@ class LifoConnector(aiohttp.TCPConnector):
 
     aiohttp takes its connections in turn, and has no option for the order. Heartbeats alone would then keep every
     connection of a past burst open, and each counts against a voter's ``http.connections_max``.
+
+    ``_release`` and ``_conns`` are private. With an aiohttp that lacks either, the client works in aiohttp's order.
     """
 
-    def _release(self, key: ConnectionKey, protocol: ResponseHandler, *, should_close: bool = False) -> None:
-        super()._release(key, protocol, should_close=should_close)
-        idle = self._conns.get(key)
+    def _release(self, key: Any, protocol: Any, **options: Any) -> None:
+        super()._release(key, protocol, **options)
+        idle = getattr(self, "_conns", {}).get(key)
         if idle and idle[-1][0] is protocol:
             idle.rotate(1)

@@ -96,17 +96,23 @@ class StallTimeout:
 class Body(aiohttp.Payload):
     """A request's body of ``size_bytes``. aiohttp calls ``chunks`` again if it has to use another connection."""
 
-    _autoclose = True
-
     def __init__(self, chunks: Callable[[], AsyncIterator[bytes]], size_bytes: int, timeout: StallTimeout) -> None:
         super().__init__(chunks, content_type="application/octet-stream")
         self._chunks = chunks
-        self._size = size_bytes
+        self._size_bytes = size_bytes
         self._timeout = timeout
         self._transport: asyncio.Transport | None = None
         self._written = 0
         self._begun_s = self._moved_s = 0.0
         self.sent_bytes = 0
+
+    @property
+    def size(self) -> int:
+        return self._size_bytes
+
+    @property
+    def autoclose(self) -> bool:
+        return True
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
         raise TypeError("a streamed body has no text")

@@ -63,7 +63,7 @@ from ringraft.node.notifications import start_notifications
 from ringraft.node.object_store import open_store, start_sealer, start_store
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
 from ringraft.node.relay import build_outgoing, listening_at
-from ringraft.node.server import HttpServer, address_of, bind, check_exposure
+from ringraft.node.server import HttpServer, address_of, bind, check_aiohttp, check_exposure
 from ringraft.node.status import NodeParts, machine_report, metrics_snapshot, status_fields
 from ringraft.node.voter import Voter
 from ringraft.reach.address_book import AddressBook
@@ -268,6 +268,7 @@ class Node:
         """Bind the port, replay the log and start serving. Raises StartRefused."""
         self._ended = asyncio.get_running_loop().create_future()
         settings = self.settings
+        check_aiohttp()
         check_exposure(settings)
         self.objects = open_store(settings, self.clock, lambda: self.identity, lambda: self.voter)
         host, port = split_address(settings.node.bind)

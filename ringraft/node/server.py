@@ -10,12 +10,14 @@ import errno
 import socket
 import stat
 
+import aiohttp
 from aiohttp import http_parser, web
 
 from ringraft.api.app import SERVICE
-from ringraft.api.server.connection import ConnectionLimiter, Listener
+from ringraft.api.server.connection import AIOHTTP_INTERNALS, ConnectionLimiter, Listener
 from ringraft.base.address import ANY_HOSTS, is_loopback
 from ringraft.base.datadir import StartRefused
+from ringraft.base.extras import reinstall_command
 from ringraft.node.process import connections_allowed
 from ringraft.settings.tree import HttpSettings, Settings
 from ringraft.tls.contexts import Contexts
@@ -23,12 +25,21 @@ from ringraft.tls.contexts import Contexts
 BACKLOG = 4096
 
 
-def check_exposure(settings: Settings) -> None:
-    """Refuse to expose a port without authentication, or to use a world-readable credential. Raises StartRefused."""
+def check_aiohttp() -> None:
+    """Refuse an aiohttp with which the node would start and then not serve properly. Raises StartRefused."""
+    if absent := [name for name in AIOHTTP_INTERNALS if not hasattr(web.RequestHandler, name)]:
+        raise StartRefused(
+            f"aiohttp {aiohttp.__version__} lacks RequestHandler.{absent[0]}, without which this node could serve no "
+            f"request; install a version that ringraft supports: {reinstall_command('aiohttp')}"
+        )
     if http_parser.HttpRequestParser is http_parser.HttpRequestParserPy:
         raise StartRefused(
             "aiohttp lacks its C parser, and the fallback is less strict; reinstall aiohttp from a wheel"
         )
+
+
+def check_exposure(settings: Settings) -> None:
+    """Refuse to expose a port without authentication, or to use a world-readable credential. Raises StartRefused."""
     if not is_loopback(settings.node.bind) and not settings.knows_callers:
         raise StartRefused(
             f"node.bind {settings.node.bind} can be reached from other machines and there is no cluster secret; "

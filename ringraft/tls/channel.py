@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
@@ -82,3 +83,13 @@ def trusting(ca_file: str | Path) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_verify_locations(ca_file)
     return context
+
+
+async def speaks_tls(host: str, port: int) -> bool:
+    """Whether the server shows a certificate. The handshake trusts nobody, so it ends there and sends no data."""
+    try:
+        _, writer = await asyncio.open_connection(host, port, ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    except OSError as fault:
+        return isinstance(fault, ssl.SSLCertVerificationError)
+    writer.transport.abort()
+    return True

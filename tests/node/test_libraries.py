@@ -1,11 +1,21 @@
 """A voter starts without the libraries that it does not use, and refuses one that it cannot use."""
 
+import ast
+import inspect
 import os
+import re
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
+import aiohttp
 import pytest
+from aiohttp import web
 
+from ringraft.api.server import connection
+from ringraft.base.datadir import StartRefused
+from ringraft.node import server
 from tests.integration.cluster import clean_environment
 from tests.node.processes import ROOT, free_ports
 from tests.waiting import HANG_S
@@ -38,3 +48,23 @@ def test_only_swim_needs_kinship(tmp_path, mode):
     assert ('"ready"' in line) == (mode == "http"), log
     assert ("kinship" in log and "built for another machine" in log) == (mode == "swim")
     assert "Traceback" not in log
+
+
+def test_a_voter_refuses_an_aiohttp_with_a_renamed_private_name(tmp_path):
+    shutil.copytree(Path(aiohttp.__file__).parent, tmp_path / "aiohttp")
+    source = tmp_path / "aiohttp" / "web_protocol.py"
+    source.write_text(re.sub(r"\b_request_count\b", "_requests_seen", source.read_text()))
+    line, log = start_voter(tmp_path)
+    assert line == "" and f"aiohttp {aiohttp.__version__} lacks RequestHandler._request_count" in log
+    assert "aiohttp>=3.14,<3.15" in log and "Traceback" not in log and not (tmp_path / "data").exists()
+
+
+def test_every_private_name_of_aiohttp_that_a_connection_uses_is_checked(monkeypatch):
+    tree = ast.parse(inspect.getsource(connection.Connection))
+    used = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute) and re.match(r"_[a-z]", node.attr)}
+    private = used - set(vars(connection.Connection))
+    assert private == {name for name in connection.AIOHTTP_INTERNALS if name.startswith("_")}
+    for name in connection.AIOHTTP_INTERNALS:
+        with monkeypatch.context() as changed, pytest.raises(StartRefused, match=name):
+            changed.delattr(web.RequestHandler, name)
+            server.check_aiohttp()

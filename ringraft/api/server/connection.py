@@ -73,6 +73,15 @@ RESERVED_REQUESTS = (
 
 DETAIL_CHARS_MAX = 200
 
+AIOHTTP_INTERNALS: Final = (
+    "_data_received_cb", "_keepalive_handle", "_messages", "_next_keepalive_close_time", "_payload_parser",
+    "_request_count", "_task_handler", "_waiter", "finish_response", "handle_error", "keepalive_timeout", "shutdown",
+)  # fmt: skip
+"""What ``Connection`` uses or overrides of aiohttp's ``RequestHandler`` beyond asyncio's protocol and closing.
+
+No documented interface tells where a connection is between two requests. A node checks these names when it starts.
+"""
+
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
@@ -199,8 +208,6 @@ class Connection(web.RequestHandler):
         if self._is_reserved is None:
             self._reject()
             return
-        if self._request_handler is not None:
-            self._request_handler = partial(self._serve, self._request_handler)
         self._start_header_timer()
 
     def eof_received(self) -> bool:  # type: ignore[override]  # asyncio's signature
@@ -275,7 +282,7 @@ class Connection(web.RequestHandler):
         if not self._held:
             self._lane = lane_of(data)
             admission.enqueue(self._lane, self._start)
-            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+            self._next_keepalive_close_time = asyncio.get_running_loop().time() + self.keepalive_timeout
         self._held += data
         capacity.held_bytes += len(data)
         if len(self._held) > LARGE_BYTES and self.transport is not None:
@@ -304,7 +311,7 @@ class Connection(web.RequestHandler):
         else:
             # aiohttp does not close an idle connection before its first response.
             self._cancel_header_timer()
-            self._start_header_timer(self._keepalive_timeout)
+            self._start_header_timer(self.keepalive_timeout)
             self.transport.write(too_many_requests(*self._limiter.refusal(self._lane)))
 
     def _parse(self, data: bytes) -> None:
@@ -340,7 +347,8 @@ class Connection(web.RequestHandler):
         response.force_close()
         return response
 
-    async def _serve(self, handler: Handler, request: web.BaseRequest) -> web.StreamResponse:
+    async def serve(self, handler: Handler, request: web.BaseRequest) -> web.StreamResponse:
+        """Pass a request of this connection to ``handler``, unless it is refused."""
         if self._is_refused:
             self._is_refused = False
             body, headers = self._limiter.refusal(self._lane)
@@ -399,6 +407,11 @@ class Connection(web.RequestHandler):
             self._deadline = None
 
 
+def _serve(handler: Handler, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
+    assert isinstance(request.protocol, Connection)
+    return request.protocol.serve(handler, request)
+
+
 def _has_event(one: socket.socket, event: int) -> bool:
     polling = select.poll()
     polling.register(one, event)
@@ -434,6 +447,7 @@ class Listener:
     ) -> None:
         """Serve on ``bound``, with TLS if ``contexts`` is given. ``options`` go to aiohttp's ``RequestHandler``."""
         self._loop = asyncio.get_running_loop()
+        server.request_handler = partial(_serve, server.request_handler)
         self._make = partial(Connection, server, limiter, loop=self._loop, **options)
         self._bound = bound
         self._limiter = limiter
