@@ -179,12 +179,15 @@ def test_each_program_takes_the_short_help_option(installed, program):
     assert f"Usage: {program} " in installed.output(program, "-h")
 
 
-def test_a_python_without_openspiel_is_told_which_to_use_and_not_to_install_it(installed):
-    program = "import sys; from ringraft.base import extras; sys.version_info = (3, 15, 0); "
-    games = installed.output("python", "-c", program + "print(extras.missing_for_built_in_games())")
-    assert "no wheels for Python 3.15" in games and "Python 3.14 or older" in games
-    others = installed.output("python", "-c", program + "print(extras.install_hint('selfplay'))")
-    assert "cmaes" in others and "open-spiel" not in others
+@pytest.mark.parametrize(("minor", "has_wheels"), [(14, True), (15, False)])
+def test_only_a_python_with_wheels_of_openspiel_is_told_to_install_it(installed, minor, has_wheels):
+    program = (
+        f"import sys; from ringraft.base import extras; sys.version_info = (3, {minor}, 0); "
+        "print(extras.missing_for_built_in_games()); print(extras.install_hint('selfplay'))"
+    )
+    games, others = installed.output("python", "-c", program).splitlines()
+    assert ("open-spiel" in games, "Python 3.14 or older" in games) == (has_wheels, not has_wheels)
+    assert "cmaes" in others and ("open-spiel" in others) == has_wheels
 
 
 def test_planning_cmaes_names_the_extra(installed):

@@ -18,6 +18,8 @@ from pathlib import Path
 PYPROJECT = Path(__file__).resolve().parents[2] / "pyproject.toml"
 BELOW_PYTHON = re.compile(r"""python_version < ['"](\d+)\.(\d+)['"]""")
 """The only marker that ringraft's own requirements use."""
+OPENSPIEL_PYTHON_MAX = (3, 14)
+"""The newest Python for which the extra ``selfplay`` has OpenSpiel. A joined machine has no metadata that tells."""
 
 
 def missing_extra(extra: str, *modules: str) -> str | None:
@@ -28,13 +30,11 @@ def missing_extra(extra: str, *modules: str) -> str | None:
 
 def missing_for_built_in_games() -> str | None:
     """Return None if the built-in games can run. Otherwise return what they need, as ``missing_extra`` does."""
-    barred = [line for line in _declared("selfplay") if not _is_for_this_python(line)]
-    if barred and importlib.util.find_spec("pyspiel") is None:
-        ((major, minor),) = BELOW_PYTHON.findall(barred[0])
+    if sys.version_info[:2] > OPENSPIEL_PYTHON_MAX and importlib.util.find_spec("pyspiel") is None:
+        own, newest = (f"{major}.{minor}" for major, minor in (sys.version_info[:2], OPENSPIEL_PYTHON_MAX))
         return (
-            f"OpenSpiel, which has no wheels for Python {sys.version_info[0]}.{sys.version_info[1]}; install "
-            f"ringraft[selfplay] with Python {major}.{int(minor) - 1} or older, or in a clone set RINGRAFT_PYTHON to "
-            "such a Python. Your own games and the examples do not need it"
+            f"OpenSpiel, which has no wheels for Python {own} and which your own games do not need; "
+            f"use ringraft[selfplay] on Python {newest} or older (in a clone, name it in RINGRAFT_PYTHON)"
         )
     return missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
 
