@@ -416,6 +416,7 @@ def check_indexes(tables: Tables) -> None:
         "loop_leases",
         "copies",
         "state_holders",
+        "node_tokens",
         "live_of",
         "leased_of",
         "loads",

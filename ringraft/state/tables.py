@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, get_args, get_origin, get_type_hints
 
-from ringraft.state.cluster.decide import audit
+from ringraft.state.cluster.decide import audit, enrolment
 from ringraft.state.encoding.versions import KINDS
 from ringraft.state.legacy.answers import AnswersOfVersion8
 from ringraft.state.notices import decide as notice
@@ -84,6 +84,8 @@ def reindex(indexes: Indexes, tag: str, name: Any, old: Any, new: Any) -> None:
         indexes.replace_copy(old, new)
     elif tag == "audit":
         audit.index_entry(indexes, old, new)
+    elif tag == "token":
+        enrolment.index_token(indexes, old, new)
     elif tag == "campaign":
         index_campaign(indexes, name, old, new)
     elif tag == "generation":

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
-from ringraft.state.cluster.decide.enrolment import token_of
+from ringraft.state.cluster.decide.enrolment import token_of, tokens_naming
 from ringraft.state.matching import unpack_map
 from ringraft.state.tables import Tables
 
@@ -37,8 +37,7 @@ def trust_of(tables: Tables, node_id: str) -> bool | None:
     """Whether all tokens of a node are trusted; None if it has none, and so has the cluster secret."""
     if (enrolled := token_of(tables, node_id)) is not None and not enrolled.is_trusted:
         return False
-    name = node_id.lower()
-    own = [one.is_trusted for one in tables.tokens.values() if one.role == Role.WORKER and one.node_id.lower() == name]
+    own = [one.is_trusted for one in tokens_naming(tables, node_id) if one.role == Role.WORKER]
     return all(own) if own else None
 
 

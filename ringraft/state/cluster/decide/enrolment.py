@@ -16,6 +16,7 @@ from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.records import JOIN, ClusterTables, TokenRecord
 from ringraft.state.model import Done, Limits, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
+from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.times import rfc3339
 
 JOIN_SINCE = 7
@@ -122,6 +123,21 @@ def join_refusal(tables: ClusterTables, token_id: str, sha256: bytes, wall_ms: i
     return None
 
 
+def tokens_naming(tables: ClusterTables, node_id: str) -> list[TokenRecord]:
+    """The workers' tokens for this node, and the join tokens that enrol only it."""
+    return [tables.tokens[token_id] for token_id in sorted(tables.indexes.node_tokens.get(node_id.lower(), ()))]
+
+
+def index_token(indexes: Indexes, old: TokenRecord | None, new: TokenRecord | None) -> None:
+    """Index a token that is added, changed or removed."""
+    if old is not None and (name := old.node_id.lower()):
+        del indexes.node_tokens[name][old.token_id]
+        if not indexes.node_tokens[name]:
+            del indexes.node_tokens[name]
+    if new is not None and new.node_id:
+        indexes.node_tokens.setdefault(new.node_id.lower(), {})[new.token_id] = None
+
+
 def is_taken(tables: ClusterTables, node_id: str, join: TokenRecord, wall_ms: int) -> bool:
     """Whether the cluster knows this node id, or a valid token other than ``join`` reserves it.
 
@@ -135,12 +151,8 @@ def is_taken(tables: ClusterTables, node_id: str, join: TokenRecord, wall_ms: in
         or (node is not None and (node.is_up or not join.node_id))
     ):
         return True
-    return any(
-        (one.node_id.lower() == name or one.token_id == own_id)
-        and one.token_id != join.token_id
-        and not has_ended(one, wall_ms)
-        for one in tables.tokens.values()
-    )
+    rivals = [*tokens_naming(tables, name), tables.tokens.get(own_id)]
+    return any(one is not None and one.token_id != join.token_id and not has_ended(one, wall_ms) for one in rivals)
 
 
 def has_ended(token: TokenRecord, wall_ms: int) -> bool:
@@ -205,8 +217,8 @@ def revocation(tables: ClusterTables, tokens: Iterable[TokenRecord], at: EntryCo
 
 def dismissal(tables: ClusterTables, node_id: str, at: EntryContext) -> Records:
     """The records for a machine that is given back: its join token is revoked, and its own token is removed."""
-    own, name = token_of(tables, node_id), node_id.lower()
-    joins = [one for one in tables.tokens.values() if one.role == JOIN and one.node_id.lower() == name]
+    own = token_of(tables, node_id)
+    joins = [one for one in tokens_naming(tables, node_id) if one.role == JOIN]
     records = revocation(tables, sorted(joins, key=_absence), at)
     return records if own is None else records | _removal(tables, own)
 

@@ -160,6 +160,8 @@ class Indexes:
         """(key, model) -> the generations that have this model, in rising order."""
         self.audit_shares: dict[str, dict[int, None]] = {}
         """role -> the numbers of its audit entries, in rising order."""
+        self.node_tokens: dict[str, dict[str, None]] = {}
+        """lower-case node id -> the ids of the tokens that name it."""
         self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 
