@@ -40,6 +40,7 @@ class LoopStats:
     every_s: float | None
     deadline_s: float | None
     vital: bool
+    at_least_s: Callable[[], float] = lambda: 0.0
     state: str = "running"
     """``running``, ``waiting`` (in back-off), ``failed`` (a vital loop), ``ended`` or ``stopped``."""
     runs: int = 0
@@ -74,9 +75,13 @@ class Loops:
         *,
         deadline_s: float = DEADLINE_S,
         vital: bool = False,
+        at_least_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Call ``body`` now, and again ``every_s`` seconds after each run. Exceeding ``deadline_s`` is a failure."""
-        self._start(LoopStats(name, every_s, deadline_s, vital), body)
+        """Call ``body`` now, and again ``every_s`` seconds after each run. Exceeding ``deadline_s`` is a failure.
+
+        ``at_least_s`` can lengthen the pause, as for a body that reads reports which arrive more rarely.
+        """
+        self._start(LoopStats(name, every_s, deadline_s, vital, at_least_s), body)
 
     def continuous(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
         """Run ``body`` until the node stops."""
@@ -144,7 +149,7 @@ class Loops:
                     self._on_vital_fault(f"loop {stats.name} failed: {stats.fault}")
                     return
                 if fault is None:
-                    await asyncio.sleep(stats.every_s or 0.0)
+                    await asyncio.sleep(max(stats.every_s or 0.0, stats.at_least_s()))
                     await self._take_turn()
                 else:
                     await self._back_off(stats)

@@ -519,7 +519,7 @@ class Node:
                 )
         self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))
         if self.usage is not None:
-            self.loops.every("usage", USAGE_SAMPLE_S, self.usage.sample)
+            self.loops.every("usage", USAGE_SAMPLE_S, self.usage.sample, at_least_s=lambda: self.membership.pace_s)
         self.loops.every("load", SAMPLE_S, self.load.sample)
         self.loops.every("history", HISTORY_SAMPLE_S, self.history.sample)
         self.loops.continuous("loop_lag", self.load.watch_lag)

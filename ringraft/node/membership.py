@@ -105,7 +105,7 @@ def build_membership(context: MembershipContext) -> VoterMembership | WorkerMemb
         leader=context.leader,
         raise_incarnation=context.raise_incarnation,
         resources=context.resources,
-        applied_index=lambda: consensus.status().applied_index,
+        applied_index=lambda: consensus.applied_index,
         registered=context.registered,
         nodes_up=context.nodes_up,
     )

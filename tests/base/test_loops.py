@@ -7,7 +7,7 @@ import pytest
 from ringraft.base import loops as runner
 from ringraft.base.clock import ManualClock, SystemClock
 from ringraft.base.loops import Loops
-from tests.waiting import until
+from tests.waiting import leave_time_async, until
 from tests.wording import Naming
 
 
@@ -32,6 +32,19 @@ async def test_a_periodic_loop_runs_and_is_counted():
     await loops.stop()
     assert loops.stats()["count"]["state"] == "stopped"
     assert loops.faults() == []
+
+
+async def test_a_pause_is_lengthened_to_the_value_of_the_moment():
+    loops, ran = Loops(SystemClock(), lambda reason: None), []
+
+    async def body():
+        ran.append(1)
+
+    loops.every("count", 0.001, body, at_least_s=lambda: 600 if len(ran) >= 3 else 0)
+    await until(lambda: len(ran) >= 3)
+    await leave_time_async(0.05, for_="a fourth run")
+    assert len(ran) == 3
+    await loops.stop()
 
 
 async def test_a_loop_restarts_after_a_failure_and_reports_it_until_it_recovers(quick):

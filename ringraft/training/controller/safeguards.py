@@ -54,8 +54,7 @@ def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
 
 
 def why_over_budget(tables: Tables, loop: LoopRecord, budget: float | None) -> str | None:
-    spent = dollars_spent(tables, loop)
-    if budget is None or spent < budget:
+    if budget is None or (spent := dollars_spent(tables, loop)) < budget:
         return None
     return f"it has spent {format_dollars(spent)} of its budget of {format_dollars(budget)}"
 
