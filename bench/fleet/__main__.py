@@ -150,6 +150,7 @@ class Run:
             words += [f"--count={min(LIGHT_PER_PROCESS, options.light - first)}", f"--slots={options.slots}"]
             words += [f"--item-s={options.item_s}", f"--ramp-s={options.ramp_s}"]
             words += ["--prints"] if options.prints else []
+            words += [f"--curve={options.curve}"] if options.curve else []
             self._add_process("bench.fleet.light", words, directory)
         starting = asyncio.Semaphore(usable_cpus())  # More imports at once would take the voters' processors.
 
@@ -235,7 +236,8 @@ class Run:
             "kb_per_item": round(sent_bytes / items / 1000, 1),
             "leader_cores": round(meter.leader_cpu_s / took_s, 3),
             "follower_cores": round(meter.followers_cpu_s / took_s / (len(self._cluster.voters) - 1), 3),
-            "leader_mib": meter.leader_bytes >> 20,
+            "leader_mib": max(meter.leader_bytes, default=0) >> 20,
+            "leader_mib_over_time": [size >> 20 for size in meter.leader_bytes],
         }
 
 
@@ -291,6 +293,7 @@ def parse_options() -> argparse.Namespace:
         default=0,
         help="light workers join the running loop over this time; one core cannot start a thousand at once",
     )
+    parser.add_argument("--curve", help="the light workers' key exchange; default: what this system's OpenSSL prefers")
     parser.add_argument("--model-kb", type=int, default=20, help="the size of a model")
     parser.add_argument("--league", action="store_true", help="self-play gets an opponent from the default league")
     parser.add_argument("--prints", action="store_true", help="the programs print a line each second")

@@ -16,6 +16,7 @@ import os
 import random
 import resource
 import socket
+import ssl
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -43,6 +44,7 @@ from ringraft.node.app import Node
 from ringraft.node.enrolment.keeper import Enrolment
 from ringraft.node.process import print_ready
 from ringraft.node.relay import build_outgoing
+from ringraft.tls.trust import trusting_voters
 from ringraft.worker.attempt.driver import Attempt
 from ringraft.worker.attempt.states import Event, LeaseLost, Notice, Stop
 from ringraft.worker.machine import container
@@ -179,7 +181,7 @@ def _app_without_routes(node: Node) -> web.Application:
     return app
 
 
-def _lighten(stack: ExitStack) -> None:
+def _lighten(stack: ExitStack, curve: str | None) -> None:
     """Share what each machine would have for itself, and leave out work that causes no request."""
     threads, connecting = NoThreads(), NewestFirst(CONNECTING_AT_ONCE)
     connect = aiohttp.TCPConnector._create_connection
@@ -188,7 +190,15 @@ def _lighten(stack: ExitStack) -> None:
         async with connecting:
             return await connect(*arguments)
 
+    @functools.cache
+    def shared_context(*authorities: str) -> ssl.SSLContext:
+        context = trusting_voters(authorities)
+        if curve:
+            context.set_ecdh_curve(curve)
+        return context
+
     replaced: dict[str, Any] = {
+        "ringraft.tls.trust.trusting_voters": lambda authorities: shared_context(*authorities),
         "ringraft.worker.leases.slots.Attempt": LightAttempt,
         "ringraft.node.app.build_app": _app_without_routes,
         "ringraft.node.app.Metrics": lambda *arguments, **options: None,
@@ -254,6 +264,7 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=kind, required=True)
     parser.add_argument("--directory", type=Path, required=True)
     parser.add_argument("--journal", type=Path, required=True)
+    parser.add_argument("--curve")
     parser.add_argument("--prints", action="store_true")
     LightAttempt.options = parser.parse_args()
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(name)s %(message)s")
@@ -261,7 +272,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     gc.set_threshold(20_000, NEVER)  # A pause here would stop all workers, which would then send at once.
     with ExitStack() as stack:
-        _lighten(stack)
+        _lighten(stack, LightAttempt.options.curve)
         uvloop.run(_run(LightAttempt.options))
 
 

@@ -34,8 +34,8 @@ class Meter:
         self.refused = 0
         self.leader_cpu_s = 0.0
         self.followers_cpu_s = 0.0
-        self.leader_bytes = 0
-        """The most resident memory of a leader."""
+        self.leader_bytes: list[int] = []
+        """The leader's resident memory at each reading."""
 
     async def read(self) -> None:
         cluster, is_first = self._cluster, not self._last
@@ -50,7 +50,7 @@ class Meter:
                 self.refused += count if status in ("429", "503") else 0
             if node_id == leader:
                 self.leader_cpu_s += now.cpu_s - before.cpu_s
-                self.leader_bytes = max(self.leader_bytes, process.memory_info().rss)
+                self.leader_bytes.append(process.memory_info().rss)
             else:
                 self.followers_cpu_s += now.cpu_s - before.cpu_s
 
