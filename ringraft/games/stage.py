@@ -209,11 +209,11 @@ class _Item:
         """``{model}``, and ``{opponent}`` if the stage has it. An item that names no opponent plays its own model."""
         model = self.model()
         if "opponent" not in self.stage.placeholders:
+            if "opponent" in self.config:
+                self.note(f"warning: {self.name} has no {{opponent}} in {FILE_NAME}; the item's opponent is ignored")
             return {"model": model}
-        return {
-            "model": model,
-            "opponent": self.player(self.config["opponent"]) if "opponent" in self.config else model,
-        }
+        opponent = self.player(self.config["opponent"]) if "opponent" in self.config else model
+        return {"model": model, "opponent": opponent}
 
     def player(self, name: str) -> str:
         """The path of a model, or the name of an agent."""

@@ -60,6 +60,11 @@ def _is_abandoned(tables: TrainingTables, key: str, member: Member) -> bool:
     return is_own and generations.is_abandoned(tables, key, member.generation)
 
 
+def rival_name(member: Member) -> str:
+    """Return the name of a member's scores. A run's outlast its models, which may change faster than matches end."""
+    return member.run if member.kind is MemberKind.RUN else member.agent
+
+
 def score_of(result: Mapping[str, Any], generation: int, players: int) -> Score | None:
     """Return the candidate's score in a match's result, which is untrusted. None if it has no valid games."""
     counts: list[Any] = [result.get(name) for name in COUNTS]

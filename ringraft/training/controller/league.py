@@ -74,18 +74,17 @@ def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None 
     settings = settings_of(loop)
     if progress is None:
         progress = _progress_of(tables, loop)
-    best = progress.get("best") or ""
-    number = generations.number_of(tables, loop.key, sha256_of(best) or b"")
-    first = Member(MemberKind.BEST, best, run=loop.key, generation=number)
+    model = sha256_of(progress.get("best")) or b""
+    best = Member(MemberKind.BEST, model.hex(), run=loop.key, generation=generations.number_of(tables, loop.key, model))
     basis = (loops.revision_of(tables, loop.key, loop), len(_config_of(tables, loop.key).former))
     known = tables.leagues.get(loop.loop_id)
-    if known is not None and known.league.basis == basis and known.league.members[0].agent == best:
+    if known is not None and known.league.basis == basis and known.league.members[0].agent == best.agent:
         earlier = [member for member in known.league.members if member.kind is MemberKind.EARLIER]
     else:
-        earlier = _earlier_members(tables, first, progress.get("history", ()), settings.league_size)
+        earlier = _earlier_members(tables, best, _promoted_in(progress), settings.league_size)
     named = [_named_member(tables, loop, name) for name in settings.league or ()]
     members = [*earlier, *filter(None, named)]
-    return League(work_types, _weighted(tables, loop, first, members, settings.league_share), basis)
+    return League(work_types, _weighted(tables, loop, best, members, settings.league_share), basis)
 
 
 def with_opponents(tables: Tables, loop: LoopRecord, step: Step) -> Step:
@@ -111,12 +110,8 @@ def match_opponents(tables: Tables, loop: LoopRecord) -> list[str]:
     league = choose(tables, loop)
     if league is None:
         return []
-
-    def newest_generation(agent: str) -> int:
-        return max((score.generation for score in recent_scores(tables, loop, agent)), default=0)
-
-    agents = dict.fromkeys(member.agent for member in league.members[1:] if member.agent)
-    return sorted(agents, key=newest_generation)
+    members = sorted(league.members[1:], key=lambda member: sum_scores(recent_scores(tables, loop, member)).generation)
+    return list(dict.fromkeys(member.agent for member in members if member.agent))
 
 
 def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
@@ -144,15 +139,24 @@ def _config_of(tables: Tables, key: str) -> ConfigRecord:
     return tables.configs.get(key) or ConfigRecord(key)
 
 
-def _earlier_members(tables: Tables, best: Member, history: Sequence[Mapping[str, Any]], size: int) -> list[Member]:
+def _promoted_in(progress: Mapping[str, Any]) -> set[bytes | None]:
+    """Return the models that have passed the loop's gate. A step that was added by hand may hold anything."""
+    history = progress.get("history")
+    entries = [entry for entry in history if isinstance(entry, Mapping)] if isinstance(history, list) else []
+    return {sha256_of(entry.get("model")) for entry in entries if entry.get("promoted")}
+
+
+def _earlier_members(tables: Tables, best: Member, promoted: set[bytes | None], size: int) -> list[Member]:
     """Choose among the best model's ancestors that have been the best, and whose files are therefore kept.
 
     Each has a fixed rank by its number. So a promotion replaces at most one member, and ever more rarely.
     """
-    promoted = {sha256_of(entry.get("model")) for entry in history if entry.get("promoted")}
+    ancestors = list(_ancestors(tables, best.run, best.generation))
+    if _config_of(tables, best.run).model in (ancestor.model for ancestor in ancestors):
+        promoted = set()  # They count only in a loop whose models have yet to beat the run's best one.
     were_best: dict[str, set[bytes]] = {}
     found: dict[bytes, GenerationRecord] = {}
-    for ancestor in _ancestors(tables, best.run, best.generation):
+    for ancestor in ancestors:
         if ancestor.key not in were_best:
             config = _config_of(tables, ancestor.key)
             were_best[ancestor.key] = {config.model, *config.former}
@@ -198,7 +202,7 @@ def _weighted(
     players = players_of(loop.class_key)
     priorities = []
     for member in members:
-        total = sum_scores(recent_scores(tables, loop, member.agent))
+        total = sum_scores(recent_scores(tables, loop, member))
         # One even game on top keeps a few results from deciding too much.
         score = score_among(total, players, even_games=1)
         priorities.append(priority(member.kind, score) if member.agent else 0.0)

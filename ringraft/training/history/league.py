@@ -7,20 +7,20 @@ from typing import Final
 
 from ringraft.games.description import players_of
 from ringraft.responses.league import LeagueMember
-from ringraft.state.records import LoopRecord, MemberKind, Score
+from ringraft.state.records import LoopRecord, Member, MemberKind, Score
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.league import POINT
+from ringraft.state.training.league import POINT, rival_name
 from ringraft.training.ratings.statistics import between_two
 
 DIGITS: Final = 4
 
 
-def recent_scores(tables: Tables, loop: LoopRecord, agent: str) -> list[Score]:
-    """Return the newest scores of the loop's best models against an agent, without those that a rollback has left."""
+def recent_scores(tables: Tables, loop: LoopRecord, member: Member) -> list[Score]:
+    """Return the newest scores of the loop's best models against a member, without those that a rollback has left."""
     record = tables.leagues.get(loop.loop_id)
     rivalries = () if record is None else record.rivalries
-    scores = next((rivalry.scores for rivalry in rivalries if rivalry.opponent == agent), ())
+    scores = next((rivalry.scores for rivalry in rivalries if rivalry.opponent == rival_name(member)), ())
     return [score for score in scores if not generations.is_abandoned(tables, loop.key, score.generation)]
 
 
@@ -43,7 +43,7 @@ def league_view(tables: Tables, loop: LoopRecord) -> list[LeagueMember] | None:
     weights = sum(member.weight for member in record.league.members) or 1
     rows: list[LeagueMember] = []
     for member in record.league.members:
-        total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member.agent))
+        total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member))
         rows.append(
             {
                 "kind": member.kind.value,

@@ -24,6 +24,7 @@ selfplay: {command: [play, "{model}", "{opponent}"]}
 train: {command: [train, "{files_list}", "{model}"]}
 match: {command: [match, "{candidate}", "{opponent}"]}
 """
+TRAIN = """train: {command: [train, "{files_list}", "{model}"]}"""
 PLAIN = GAME.replace('"{model}", "{opponent}"', '"{model}"')
 SIZES = {"num_games": 32, "games_per_item": 8, "judge_games": 2, "rating_share": 0.5}
 KINDS = {"endless": {"endless": True}, "with an end": {"generations": 30, "seed": 7}}
@@ -46,7 +47,7 @@ class League(Run):
         self.loop = (await self.post("/loop/start", **TOY, **SIZES | KINDS[kind] | fields))["id"]
 
     async def report(self, item):
-        body, config = await super().report(item), item["config"]
+        body, config = await super().report({"game_dataset": {}} | item), item["config"]
         if item["work_type"] == "training":
             self.trainings += 1
             body["result"] = {"model": hashlib.sha256(b"model %d" % self.trainings).hexdigest()}
@@ -175,6 +176,44 @@ async def test_an_exploiter_follows_the_other_run_and_keeps_its_model(run, kind)
     ]
     kept = [one.files async for one in references(run.tables) if one.by.endswith(f"league of {KEY}:exploiter")]
     assert run.model(1) in kept[0]
+
+
+async def test_a_followed_run_keeps_its_score_when_its_model_changes(run):
+    await run.begin("endless")
+    await run.reach(3)
+    await run.post("/loop/pause", id=run.loop)
+    await run.begin("endless", name="other", league=["-"])
+    run.scores = dict.fromkeys(map(run.model, (1, 2, 3)), 1.0)
+    late = await run.until(lambda item: item["work_type"] == "evaluation" and run.model(3) in item["config"].values())
+    await run.post("/models", config=KEY, model=run.model(2))
+    await control(run.api.node)
+    await run.post("/work/complete", **await run.report(late))
+    followed = (await run.pool())[-1]
+    assert (followed["generation"], followed["score"], followed["games"]) == (2, 1.0, late["config"]["num_games"])
+
+
+@both_kinds
+async def test_an_unpinned_model_leaves_the_pool(run, kind):
+    await run.begin(kind)
+    await run.reach(3)
+    await run.post("/data/unpin", sha256=run.model(1))
+    assert await run.earlier() == [(KEY, 2)]
+
+
+async def test_a_loop_whose_models_are_not_yet_the_runs_best_plays_its_own(run):
+    await run.post("/models", config=KEY, model="e" * 64)
+    await run.begin("with an end", model=None, league_share=1)
+    await run.until_after(5, "training")
+    assert await run.earlier() == [(KEY, 4), (KEY, 3), (KEY, 2)] and run.plays()[-1]["opponent"] != "e" * 64
+
+
+@both_kinds
+async def test_a_trainer_that_plays_gets_an_opponent_for_each_training(run, kind):
+    await run.add(GAME.replace("selfplay: {command: [play,", "train: {command: [learn,").replace(TRAIN, ""))
+    await run.begin(kind, league_share=1)
+    await run.reach(4)
+    trainings = [item["config"] for item in run.seen if item["work_type"] == "training"]
+    assert [config.get("opponent") for config in trainings[:3]] == [None, run.model(1), run.model(1)]
 
 
 async def test_a_loop_with_an_end_and_a_seed_draws_the_same_whenever_its_items_end(tmp_path):

@@ -6,13 +6,14 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state.model import Done, Rejected
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training import league, loops
+from ringraft.state.training import generations, league, loops
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.match_counts import SHARERS
-from ringraft.state.training.records import LeagueRecord, TrainingTables
+from ringraft.state.training.records import League, LeagueRecord, MemberKind, TrainingTables
 
 
 @decides(ops.SetLeague)
@@ -38,4 +39,18 @@ def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result
     score = league.score_of(result, loops.generation_of(tables, match), players)
     if score is None:
         return record
-    return replace(record, rivalries=league.with_score(record.rivalries, opponent[: league.OPPONENT_CHARS_MAX], score))
+    rivalries = record.rivalries
+    for name in _rivals_of(tables, key_of(match.spec.new), record.league, opponent[: league.OPPONENT_CHARS_MAX]):
+        rivalries = league.with_score(rivalries, name, score)
+    return replace(record, rivalries=rivalries)
+
+
+def _rivals_of(tables: TrainingTables, key: str, pool: League, opponent: str) -> list[str]:
+    """Return the names under which a match counts. A followed run may have replaced its model since the match began."""
+    if names := [league.rival_name(member) for member in pool.members if member.agent == opponent]:
+        return list(dict.fromkeys(names))
+    model = sha256_of(opponent) or b""
+    if generations.number_of(tables, key, model):
+        return [opponent]
+    runs = (member.run for member in pool.members if member.kind is MemberKind.RUN)
+    return [run for run in runs if generations.number_of(tables, run, model)] or [opponent]
