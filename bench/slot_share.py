@@ -1,6 +1,6 @@
 """The share of the slots' time that goes to users' programs.
 
-    python -m bench.slot_share --endless    an endless loop of programs that sleep; see --item-s and --loops
+    python -m bench.slot_share --endless    an endless loop of programs that sleep; see --item-s, --loops and --max-lag
     python -m bench.slot_share              the PyTorch example, cold and warm; the python3 on PATH must have PyTorch
 
 With ``--endless``, one worker runs loops with their default settings. Each program notes when it started and ended. The
@@ -114,7 +114,8 @@ async def measure_endless(directory: Path, options: argparse.Namespace) -> dict[
         names = [f"sleep{number}" for number in range(options.loops)]
         for name in names:
             await add_game(sleeping_game(directory, name, options))
-        loops = [(await client.post("/loop/start", {"board_type": name, "endless": True}))["id"] for name in names]
+        settings = {"endless": True, "max_lag": options.max_lag}
+        loops = [(await client.post("/loop/start", {"board_type": name, **settings}))["id"] for name in names]
 
         async def generations() -> list[int]:
             reports = [await client.get("/loop/status", params={"id": loop}) for loop in loops]
@@ -159,6 +160,8 @@ def report_endless(options: argparse.Namespace) -> None:
     with Console(stderr=True).status("sleeping"), tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
         found = asyncio.run(measure_endless(Path(directory), options))
     asked = {name: getattr(options, name) for name in ("slots", "loops", "item_s", "training_s", "span_s")}
+    if options.max_lag is not None:
+        asked["max_lag"] = options.max_lag
     if options.json:
         print(json.dumps({"machine": machine_line(), **asked, **found}))
         return
@@ -176,6 +179,7 @@ def main() -> None:
     parser.add_argument("--loops", type=int, default=1, help="games that are trained at once")
     parser.add_argument("--item-s", type=float, default=2)
     parser.add_argument("--training-s", type=float, default=4)
+    parser.add_argument("--max-lag", type=int, help="the loops' max_lag")
     parser.add_argument("--span-s", type=float, default=60, help="how long to measure")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()

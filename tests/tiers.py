@@ -54,6 +54,7 @@ TIERS = {
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
         "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
         "games/test_opponent.py", "api/training/test_trainer_plays.py",
+        "api/training/test_lag.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",

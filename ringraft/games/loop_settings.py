@@ -55,6 +55,8 @@ from ringraft.games.loop_traits import (
 
 GENERATIONS_MAX: Final = 1_000_000
 GENERATION_GAMES_MAX: Final = 1_000_000
+LAG_MAX: Final = 100
+"""Each claim of a loop with ``max_lag`` follows so many ancestors of its model."""
 DOLLARS_MAX: Final = 10_000_000
 WINDOW_FILES_MAX: Final = 100_000
 COUNT_MAX: Final = 1 << 40
@@ -306,6 +308,19 @@ class LoopSettings:
         unused_in=(LoopKind.WITH_END, LoopKind.WITHOUT_SELFPLAY, LoopKind.TRAINER_PLAYS),
         affects=(Stage.TRAIN,),
         since=0,
+    )
+    max_lag: int | None = setting(
+        Field(
+            Nullable(Integer(0, LAG_MAX)),
+            "Train only on games whose model is at most this many trainings older than the one that is updated. "
+            "With 0, self-play waits during each training and gate. Null or left out for no limit.",
+        ),
+        default=None,
+        traits=LEARNING,
+        unused_in=(LoopKind.TRAINER_PLAYS,),
+        affects=(Stage.TRAIN,),
+        since=10,
+        summary=Summary("0 trains only on games of the model that is updated", "N"),
     )
     gate: bool | None = setting(
         JUDGING_FIELDS["gate"],

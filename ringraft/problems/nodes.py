@@ -230,8 +230,11 @@ def unused_gpus(
     yield Problem(Kind.GPUS_UNUSED, "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
 
 
-def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[Problem]:
-    """The GPUs that are paid for and idle. Receivers are told again when their number has doubled."""
+def idle_gpus(machines: Sequence[Machine], settings: NotifySettings, lockstep: str = "") -> Iterator[Problem]:
+    """The GPUs that are paid for and idle. Receivers are told again when their number has doubled.
+
+    ``lockstep`` names a running loop with ``max_lag=0``, if there is one.
+    """
     count, cost, names, holders = 0, 0.0, [], []
     for one in machines:
         gpus = [gpu for gpu in one.gpus if gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s]
@@ -246,6 +249,8 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator
         title = "1 paid GPU is idle" if count == 1 else f"{count} paid GPUs are idle"
         cause = f"{title} for {span} or more, at ${cost:.2f} an hour: {listed(names)}"
         fix, notice = "add work, or give the machines back: ringraft node list", Notice("idle_gpus", title, keys)
+        if lockstep:
+            fix = f"max_lag=0 holds self-play back; if older games will do, run ringraft loop set {lockstep} max_lag=1"
         if holders:
             fix = f"an item holds one, and may still be in its setup: ringraft work logs {holders[0]}"
         yield Problem(Kind.IDLE_GPUS, "", WARNING, cause, fix, "machines", notice=notice)

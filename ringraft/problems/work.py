@@ -17,7 +17,7 @@ from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
-from ringraft.state.training.campaigns import shape_of
+from ringraft.state.training.campaigns import awaits_selfplay, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
 from ringraft.state.training.runs import SELFPLAY
@@ -187,9 +187,11 @@ def _will_be_cured(tables: Tables, item: Item, log_ms: int) -> bool:
 
 
 def _holds_nothing_up(tables: Tables, item: Item, log_ms: int) -> bool:
-    """Whether the item is self-play of a loop that has other work running."""
+    """Whether the item is self-play of a loop that has other work running, and does not wait for it."""
     loop = loop_of(tables, item)
     if loop is None or item.spec.new.work_type != SELFPLAY:
+        return False
+    if loop.order is not None and loop.order.max_lag is not None and awaits_selfplay(tables, loop, item):
         return False
     running = [other for other in live_items(tables, loop.loop_id) if other.is_leased]
     return len(running) > len(list(hangs.hung_among(tables, running, log_ms)))

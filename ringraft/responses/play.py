@@ -10,6 +10,18 @@ class PlayStats(TypedDict):
     means: dict[str, float]
 
 
+class GamesLag(TypedDict):
+    """How many trainings lie between the models that played a training's games and the model that it updated."""
+
+    mean: float | None
+    max: int | None
+    """Both are null if all games are unknown."""
+    fresh_share: float
+    """The share of all its games that the updated model itself played."""
+    unknown_games: int
+    """Those that neither that model nor one of its ancestors played, such as imported ones."""
+
+
 class RecordFile(TypedDict):
     name: str
     sha256: str

@@ -3,7 +3,7 @@
 from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Json, RunChange, Time
-from ringraft.responses.play import PlayStats
+from ringraft.responses.play import GamesLag, PlayStats
 
 
 class Rating(TypedDict):
@@ -142,6 +142,7 @@ class TrainedModel(TypedDict):
     parent_config: NotRequired[str | None]
     through: NotRequired[Literal["state", "model"] | None]
     window: NotRequired[dict[str, int] | None]
+    lag: NotRequired[GamesLag | None]
     has_state: NotRequired[bool]
     can_roll_back: NotRequired[bool]
     is_abandoned: NotRequired[bool]

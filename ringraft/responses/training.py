@@ -4,6 +4,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.league import LeagueMember
 from ringraft.responses.parts import Json, Time, Traffic
+from ringraft.responses.play import GamesLag
 from ringraft.responses.ratings import Interval
 
 
@@ -136,6 +137,7 @@ class Generation(TypedDict):
     parent_config: str | None
     through: Literal["state", "model"] | None
     window: Window | None
+    lag: GamesLag | None
     has_state: bool
     """Whether its trainer's state is kept."""
     can_roll_back: bool

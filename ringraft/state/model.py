@@ -342,6 +342,8 @@ class NewItem:
     avoided_nodes: Annotated[tuple[str, ...], Since(8)] = ()
     """Sorted lower-case ids of workers that get the item only if no other one does, as after a failure on them."""
     origin: Annotated[Origin | None, Since(9, is_hint=True)] = None
+    max_lag: Annotated[int | None, Since(10)] = None
+    """For a loop's training: its window begins after the newest game with a higher lag (``training.lag``)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,13 +4,14 @@
 import { href } from "./address.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { words } from "./format.js";
+import { percent, words } from "./format.js";
 import { card, table, timeAgo } from "./widgets.js";
 
 /**
  * @typedef {{ generation: number, games: number, means: Record<string, number> }} Stats
  * @typedef {{ generation: number, losses: Record<string, number>, train_stats?: Values,
- *   is_abandoned?: boolean }} Model
+ *   lag?: Lag | null, is_abandoned?: boolean }} Model
+ * @typedef {{ mean: number | null, max: number | null, fresh_share: number, unknown_games: number }} Lag
  * @typedef {{ old: number, new: number }} Versions
  * @typedef {{ generation: number, at: string, by: string, text: string, label: string,
  *   version: Versions | null }} Change
@@ -104,6 +105,32 @@ export function statCards(progress, marks) {
 export function lossCards(progress, marks) {
   const points = progress.models.map(({ generation, losses }) => ({ generation, values: losses }));
   return curveCards(progress, points, { kind: "loss", color: "blue", marks });
+}
+
+/**
+ * @param {Progress} progress
+ * @param {Mark[]} marks
+ */
+export function lagCard({ config, models }, marks) {
+  const known = models.flatMap(({ generation, lag }) => (lag && lag.mean !== null ? [{ generation, ...lag }] : []));
+  const newest = known.at(-1);
+  if (!newest) return null;
+  const curve = chart({
+    label: "Lag of each training's games by generation",
+    xLabel: "Generation",
+    x: known.map((one) => one.generation),
+    series: [
+      { label: "Mean", color: "blue", style: "marked", values: known.map((one) => one.mean) },
+      { label: "Oldest game", color: "gray", isDashed: true, values: known.map((one) => one.max) },
+    ],
+    min: 0,
+    whole: true,
+    marks: marks.map((mark) => ({ ...mark, label: "" })),
+    onPick: generationOpener(config),
+  });
+  const title = "A game's lag counts the trainings between the model that played it and the one that is updated.";
+  const aside = h("small", { title }, `${percent(100 * newest.fresh_share)} fresh in the last training`);
+  return card("Lag of the games", { id: "lag", aside }, curve);
 }
 
 /** @param {Progress} progress */

@@ -270,6 +270,8 @@ async def gpus(run):
         gpu = GpuUse(0, "H100", {"percent": 0, "idle_s": 86_400, "unused_s": unused_s}, holders)
         machines = [replace(machine(), gpus=[gpu])]
         yield [*nodes.idle_gpus(machines, settings), *nodes.unused_gpus(machines, settings)]
+    idle = GpuUse(0, "H100", {"percent": 0, "idle_s": 86_400, "unused_s": 0}, [])
+    yield list(nodes.idle_gpus([replace(machine(), gpus=[idle])], settings, lockstep=KEY))
     yield nodes.withdrawn_gpus([machine(gpu_fault="GPU 0 has fallen off the bus")])
 
 

@@ -31,6 +31,7 @@ from ringraft.problems.training import of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
 from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.loops import is_in_lockstep, run_or_id
 
 LISTED_MAX: Final = 200
 SUBJECT_CHARS_MAX: Final = 512
@@ -110,11 +111,13 @@ def include_sources(service: Service) -> None:
 async def of_gpus(service: Service) -> list[Problem]:
     """Reading the reports of 8,000 GPUs takes 40 ms, so a thread does it."""
     members, settings = list(service.node.membership.members().values()), service.node.settings.notify
-    loop_items = set[str]().union(*service.node.replica.machine.tables.indexes.loop_leases.values())
+    tables = service.node.replica.machine.tables
+    loop_items = set[str]().union(*tables.indexes.loop_leases.values())
+    lockstep = min((run_or_id(tables, loop) for loop in tables.loops.values() if is_in_lockstep(loop)), default="")
 
     def read() -> list[Problem]:
         found = machines(members, {})
-        return [*nodes.unused_gpus(found, settings, loop_items), *nodes.idle_gpus(found, settings)]
+        return [*nodes.unused_gpus(found, settings, loop_items), *nodes.idle_gpus(found, settings, lockstep)]
 
     return await asyncio.to_thread(read)
 

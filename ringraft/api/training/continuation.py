@@ -83,7 +83,9 @@ def warnings(tables: Tables, loop: LoopRecord, body: Mapping[str, Any]) -> list[
 
 
 def _is_warned_of(name: str, body: Mapping[str, Any]) -> bool:
-    warns = SETTINGS[name].traits.warns if name in SETTINGS else Warn.ALWAYS
+    if name not in SETTINGS:
+        return name.startswith(PARAMS_PREFIX)
+    warns = SETTINGS[name].traits.warns
     return warns is Warn.ALWAYS or (warns is Warn.IF_OMITTED and name not in body)
 
 

@@ -46,6 +46,7 @@ from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, row
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
 from ringraft.state.view import rfc3339, totals_view, window_view
+from ringraft.training.history.loops import next_window
 
 PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
@@ -116,7 +117,7 @@ def _view(
     }
     return {
         **_row(tables, dataset),
-        "window": window_view(datasets.window_of(tables, games, size)),
+        "window": window_view(next_window(tables, dataset.key, size)),
         "window_size": {"games": size[0], "items": size[1], "files": size[2]},
         "unlisted": totals_view(_before(tables, games, volumes_of(tables, games))),
         "expired": totals_view(

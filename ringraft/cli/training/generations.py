@@ -67,6 +67,8 @@ def print_generations(found: Answer) -> None:
         "VERSION#": "version",
         "?NODE": "node",
         "WINDOW#": lambda row: row["window"] and row["window"]["games"],
+        "LAG#": lambda row: (row.get("lag") or {}).get("mean"),
+        "MAX LAG#": lambda row: (row.get("lag") or {}).get("max"),
         "!STATE": lambda row: "kept" if row["has_state"] else None if row["can_roll_back"] else "gone",
         "?CREATED": lambda row: ago(row["created_at"]),
         "!NOTE~": note,
@@ -86,6 +88,7 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
         flat["stats_games"] = stats["games"]
         flat["changes"] = ", ".join(change["text"] for change in row["changes"])
         groups = {
+            "lag": row.get("lag") or {},
             "losses": row["losses"],
             "stats": stats["means"],
             "train_stats": row.get("train_stats", {}),

@@ -154,7 +154,7 @@ def _shown(report: Report) -> Report:
         "run": _run_of(report),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
-        "self-play": "waits for the next training (lead_games)" if report.get("is_held_back") else None,
+        "self-play": _held_back_text(report) if report.get("is_held_back") else None,
         "best": _best_text(report.get("best"), rated),
         "gate": _gate_text(report),
         "final": final and _final_text(report, final),
@@ -195,6 +195,12 @@ def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
     void = f", and {plural(final['errors'], 'game')} had no result" if final["errors"] else ""
     return f"{record_text(final)} against {opponent}{void}{even_note(report.get('num_players'))}"
+
+
+def _held_back_text(report: Report) -> str:
+    if report.get("settings", {}).get("max_lag") == 0:
+        return "starts no more games until the next model (max_lag=0)"
+    return "waits for the next training (lead_games)"
 
 
 def _games_text(report: Report) -> str | None:

@@ -120,10 +120,12 @@ def _print_generation(row: Answer) -> None:
         "trained": f"{ago(row['created_at'])}, as item {row['work_id']}" if row["work_id"] else "elsewhere",
         "worker": row["node"],
         "window": row["window"] and plural(row["window"]["games"], "game"),
+        "lag": row.get("lag") and _lag_text(row["lag"]),
         "code": row["version"] and f"version {row['version']}",
         "settings": pairs_text(row["settings"]),
         "changed": "\n".join(change["text"] for change in row["changes"]),
         "losses": _measures_text(row["losses"]),
+        "training": _measures_text(row.get("train_stats", {})),
         "statistics": stats and f"{_measures_text(stats['means'])}, in {plural(stats['games'], 'game')}",
         "state": "kept" if row["has_state"] else None,
         "games": f"ringraft model games {name}" if row["has_records"] else None,
@@ -131,8 +133,18 @@ def _print_generation(row: Answer) -> None:
     print_fields(fields.items(), whole=True)
 
 
-def _measures_text(values: Mapping[str, float]) -> str:
-    return ", ".join(f"{name} {value:.4g}" for name, value in values.items())
+def _measures_text(values: Mapping[str, float | str]) -> str:
+    """A number that is not finite comes as text."""
+    return ", ".join(f"{name} {float(value):.4g}" for name, value in values.items())
+
+
+def _lag_text(lag: Answer) -> str:
+    parts = []
+    if lag["mean"] is not None:
+        parts.append(f"mean {lag['mean']:.3g}, at most {lag['max']}, {lag['fresh_share']:.0%} fresh")
+    if lag["unknown_games"]:
+        parts.append(f"unknown for {plural(lag['unknown_games'], 'game')}")
+    return "; ".join(parts)
 
 
 def _opponent(row: Answer) -> str | None:

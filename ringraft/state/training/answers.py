@@ -52,11 +52,11 @@ class Answers(TrainingTables):
     time_beaten = runs.time_beaten
 
     def bound(self, new: NewItem) -> NewItem:
+        if self.games:
+            new = with_game(self, new)
         if new.window is not None:
             new = with_window(self, new)
-        if new.work_type == PLAN_TYPE:
-            new = with_leader(self, new)
-        return with_game(self, new) if self.games else new
+        return with_leader(self, new) if new.work_type == PLAN_TYPE else new
 
     def bound_late(self, item: Item) -> Item:
         if self.games or item.spec.retries is not None or item.spec.new.game is not None:

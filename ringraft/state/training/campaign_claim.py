@@ -115,7 +115,7 @@ class CampaignItemFactory:
         if order.is_training or self._is_one_unit_per_item(order):
             return 1
         if wanted is None and order.is_loop_play and order.item_units:
-            # Only a loop without ``lead_games`` has smaller items, because the lead is counted in whole ones.
+            # Only a loop without a lead has smaller items, because the lead is counted in whole ones.
             return self._loop_item_games(order, order.item_units)
         units = order.item_units or self._units_by_speed(order)
         return units if wanted is None else min(units, wanted)

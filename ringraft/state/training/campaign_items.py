@@ -9,7 +9,7 @@ import msgpack
 
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.training import generations, league, loops
+from ringraft.state.training import generations, lag, league, loops
 from ringraft.state.training.datasets import COUNT_MAX, key_of, size_of, with_window
 from ringraft.state.training.games import game_of, with_game
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
@@ -17,13 +17,15 @@ from ringraft.state.training.records import CampaignOrder, CampaignRecord, Tally
 
 def next_item(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord, units: int) -> NewItem:
     """Return the campaign's next item, which has ``units`` of work. ``tally`` does not count it yet."""
-    new = item_with_config(tables, order, _config_of(tables, order, tally, units))
+    new = with_game(tables, item_with_config(tables, order, _config_of(tables, order, tally, units)))
     if order.is_training and not order.trainer_plays:
         size = size_of(order)
         if order.loop:
-            size = loops.with_new_games(tables, tables.loops[order.loop], size)
+            loop = tables.loops[order.loop]
+            size = loops.with_new_games(tables, loop, size)
+            new = replace(new, max_lag=None if loop.order is None else loop.order.max_lag)
         new = with_window(tables, replace(new, window=size))
-    return with_game(tables, new)
+    return new
 
 
 def item_with_config(tables: TrainingTables, order: CampaignOrder, config: dict[str, Any]) -> NewItem:
@@ -67,6 +69,8 @@ def _config_of(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord,
     loop = tables.loops.get(order.loop)
     if loop is not None and loop.order is not None and loop.has_opening:
         config |= unpacked_map(loop.order.opening).get(order.work_type, {})
+    if loop is not None and order.is_loop_play:
+        config = lag.with_player(tables, loop, config)
     pool = tables.leagues.get(order.loop)
     if pool is not None and order.work_type in pool.league.work_types:
         return league.with_opponent(tables, key_of(order), pool.league, config, tally.minted)

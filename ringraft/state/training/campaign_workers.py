@@ -26,13 +26,7 @@ from ringraft.state.queue.scheduling.policy import (
 )
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.training import loops
-from ringraft.state.training.campaigns import (
-    cycle_of,
-    is_blocked,
-    is_held_back,
-    productive_campaigns,
-    shape_of,
-)
+from ringraft.state.training.campaigns import awaits_selfplay, is_blocked, productive_campaigns, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import state_holder
 from ringraft.state.training.placement import trainer_for
@@ -204,14 +198,12 @@ def _worker_to_make_room(tables: TrainingTables, shape: ShapeKey) -> str | None:
 def is_awaited(tables: TrainingTables, item: Item, work_types: WorkTypes, spare: FreeCapacity) -> bool:
     """Return whether a loop waits for this running item, so that it is worth running again on the claiming worker.
 
-    An active loop waits for all its items, except for an endless loop's self-play. That is awaited only if the next
-    training lacks games, ``lead_games`` lets no others start, and the worker has no urgent work.
+    An active loop waits for all its items, except for an endless loop's self-play. That is awaited only if it
+    holds up the next training, and the worker has no urgent work.
     """
     loop = loops.loop_of(tables, item)
     if loop is None or loop.state != ACTIVE:
         return False
-    endless = loop.order
-    if endless is None or item.spec.minted is None or item.spec.shape.work_type != "selfplay":
+    if not loop.is_endless or item.spec.minted is None or item.spec.shape.work_type != "selfplay":
         return True
-    cycle = cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
-    return cycle.lacks_games and is_held_back(tables, endless.play) and not _has_urgent_work(tables, work_types, spare)
+    return awaits_selfplay(tables, loop, item) and not _has_urgent_work(tables, work_types, spare)

@@ -18,14 +18,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from ringraft.state.queue.records import ACTIVE, ClassKey, ShapeKey, with_code, with_state
+from ringraft.state.queue.records import ACTIVE, ClassKey, Item, ShapeKey, with_code, with_state
 from ringraft.state.queue.scheduling.policy import is_quarantined, unsatisfiable_because
 from ringraft.state.queue.storage.indexes import Indexes
-from ringraft.state.training import loops
+from ringraft.state.training import lag, loops
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.datasets import key_of, source_of
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed
-from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
+from ringraft.state.training.records import CampaignOrder, CampaignRecord, LoopRecord, TallyRecord, TrainingTables
 
 
 def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyRecord) -> int | None:
@@ -77,12 +77,12 @@ def _leaves_play_to_trainer(tables: TrainingTables, order: CampaignOrder) -> boo
 
 
 def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally: TallyRecord) -> int | None:
-    """Return the games that an endless loop may start before its next training; None if it has no ``lead_games``.
+    """Return the games that an endless loop may start before its next training; None if there is no limit.
 
     The number is rounded up to whole items.
     """
     endless = tables.loops[play.loop].order
-    if endless is None or not endless.lead_games:
+    if endless is None or not (endless.lead_games or endless.max_lag == 0):
         return None
     cycle = cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
     games = cycle._replace(playing_games=play_tally.open).games_wanted
@@ -105,11 +105,29 @@ def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -
         return cycle
     # The second training needs a best model to start from, so it always waits for the first model's gate.
     gates_max = 1 if loop.has_opening else loop.order.gates_max
-    return cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max)
+    max_lag = loop.order.max_lag
+    cycle = cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max, max_lag=max_lag)
+    if max_lag is None or cycle.is_training or cycle.waits_for_gate:
+        return cycle
+    # After a rollback, an import or a new ``max_lag``, some of the new games may be too old.
+    wanted = min(new_games, max(cycle.games_per_training, cycle.lead_games))
+    cycle = cycle._replace(
+        new_games=lag.fresh_games(tables, loop.key, lag.model_to_train(tables, loop), max_lag, wanted)
+    )
+    return cycle._replace(has_aging_games=not cycle.lacks_games and lag.has_aging_games(tables, loop))
+
+
+def awaits_selfplay(tables: TrainingTables, loop: LoopRecord, selfplay: Item) -> bool:
+    """Return whether an endless loop's next training cannot start before this item has ended or been replaced."""
+    assert loop.order is not None
+    cycle = cycle_of(tables, loop.order.train, tables.tallies[loops.campaign_id(loop.order.train)])
+    if cycle.has_aging_games:
+        return lag.is_aging(tables, loop, selfplay)
+    return cycle.lacks_games and is_held_back(tables, loop.order.play)
 
 
 def is_held_back(tables: TrainingTables, order: CampaignOrder) -> bool:
-    """Return whether this is an endless loop's self-play that has reached ``lead_games``, and waits for a training."""
+    """Return whether this is an endless loop's self-play that waits, because of ``lead_games`` or ``max_lag``."""
     if not order.is_loop_play or _uses_games_of_other_run(tables, order):
         return False
     return _games_left_in_lead(tables, order, tables.tallies[loops.campaign_id(order)]) == 0
@@ -213,6 +231,9 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
     if (why := unsatisfiable_because(tables, shape)) is not None:
         return why
     if is_held_back(tables, order):
+        endless = tables.loops[order.loop].order
+        if endless is not None and endless.max_lag == 0:
+            return "its loop has max_lag=0, so it waits for the next training and its gate"
         return "its loop's lead_games are played or being played, and it waits for the next training"
     if tally.open:
         return ""
@@ -222,6 +243,8 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
             return f"it waits for {cycle.games_per_training - cycle.new_games} more games of {source_of(tables, key)}"
         if cycle.waits_for_gate:
             return "it waits for the newest model's gate"
+        if cycle.has_aging_games:
+            return "it waits for running self-play, whose games would exceed its loop's max_lag in a later training"
     if (holder := state_holder(tables, shape)) is not None:
         return f"it waits for the trainer's state, which {holder} has"
     return ""

@@ -23,12 +23,20 @@ class Cycle(NamedTuple):
     gates_max: int = 1
     trainings_left: int | None = None
     """The stopping rule: the generations whose training has not begun. None for an endless loop."""
+    max_lag: int | None = None
+    has_aging_games: bool = False
+    """Whether games are being played that would exceed ``max_lag`` in any training but the next, which awaits them."""
 
     @property
     def games_wanted(self) -> int | None:
         """The games that may start now; None if there is no limit."""
         if self.trainings_left == 0:
             return 0
+        if self.max_lag == 0:
+            # A training or a gate is about to replace the model that would play.
+            if self.is_training or self.gates:
+                return 0
+            return max(0, self.games_per_training - self.new_games - self.playing_games)
         if not self.lead_games:
             return None
         # With a smaller lead, the training would wait for self-play and self-play for the training.
@@ -45,7 +53,9 @@ class Cycle(NamedTuple):
 
     @property
     def is_training_due(self) -> bool:
-        return not (self.trainings_left == 0 or self.is_training or self.lacks_games or self.waits_for_gate)
+        if self.trainings_left == 0 or self.is_training:
+            return False
+        return not (self.lacks_games or self.waits_for_gate or self.has_aging_games)
 
     @property
     def is_over(self) -> bool:

@@ -8,19 +8,21 @@ positions instead of a list. With ``exclusions`` the window is found a page at a
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import replace
+from itertools import takewhile
 from typing import NamedTuple
 
 import msgpack
 
 from ringraft.state.model import NewItem, WindowSize
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
 from ringraft.state.training.exclusions import Filter, filter_of
+from ringraft.state.training.generations import fresh_models
 from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
 from ringraft.state.training.pages import Played as Played
-from ringraft.state.training.pages import items_of
+from ringraft.state.training.pages import games_by_model, items_of
 from ringraft.state.training.records import (
     CampaignOrder,
     DatasetRecord,
@@ -305,6 +307,47 @@ def newest_first(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Pla
             yield from reversed(list(items_of(page)))
 
 
+def newest_players(
+    tables: TrainingTables, dataset: DatasetRecord, rules: Filter, first: int, end: int
+) -> Iterator[tuple[bytes | None, int]]:
+    """``games_by_model`` of the items from position ``first`` up to ``end`` that are not excluded, newest first."""
+    for page, after in _backwards(tables, dataset, rules, end):
+        if isinstance(page, VolumeRecord):
+            return
+        within = slice(max(0, first - page.before.items), end - page.before.items)
+        players = games_by_model(page)[within]
+        if rules and (flags := rules.of_page(page, after).numbers):
+            players = [player for player, is_excluded in zip(players, flags[within], strict=True) if not is_excluded]
+        yield from reversed(players)
+        if page.before.items <= first:
+            return
+
+
+def window_for(tables: TrainingTables, training: NewItem, end: Totals | None = None) -> Window:
+    """The window of a training now. With ``max_lag`` it begins after the newest game that is too old."""
+    assert training.window is not None
+    key = key_of(training)
+    dataset = games_of(tables, key)
+    window = window_of(tables, dataset, training.window, end)
+    if training.max_lag is None:
+        return window
+    model = sha256_of(unpacked_map(training.config).get("model")) or b""
+    models = fresh_models(tables, key, model, training.max_lag, has_state=training.has_state)
+    return fresh_part(tables, dataset, window, models)
+
+
+def fresh_part(
+    tables: TrainingTables, dataset: DatasetRecord, window: Window, models: Container[bytes | None]
+) -> Window:
+    """The part of a window after its newest game that none of these models played."""
+    span = window.span
+    players = newest_players(tables, dataset, filter_of(tables, dataset), span.start.items, span.end.items)
+    fresh_items = sum(1 for _ in takewhile(lambda player: player[0] in models, players))
+    if not fresh_items:
+        return Window(span._replace(start=span.end))
+    return window_of(tables, dataset, (0, fresh_items, 0), span.end)
+
+
 def newest_files(
     tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, end: Totals | None = None
 ) -> list[str]:
@@ -322,12 +365,15 @@ def with_window(tables: TrainingTables, new: NewItem, end: Totals | None = None)
     """
     size = new.window
     assert size is not None
-    dataset = games_of(tables, key_of(new))
-    span, left_out = window_of(tables, dataset, size, end)
-    new = replace(new, span=span, left_out=left_out)
+    window = window_for(tables, new, end)
+    new = replace(new, span=window.span, left_out=window.left_out)
     if not any(size[1:]):
         return new
-    config = unpacked_map(new.config) | {"files": newest_files(tables, dataset, size, end)}
+    files = []
+    if new.max_lag is None or window.totals.items:
+        size = size if new.max_lag is None else (0, window.totals.items, 0)
+        files = newest_files(tables, games_of(tables, key_of(new)), size, end)
+    config = unpacked_map(new.config) | {"files": files}
     return replace(new, config=msgpack.packb(dict(sorted(config.items(), key=lambda pair: str(pair[0])))))
 
 
@@ -339,7 +385,7 @@ def with_current_window(tables: TrainingTables, item: Item) -> Item:
         return item
     if new.left_out is None and not filter_of(tables, dataset):
         return item
-    is_empty = not window_of(tables, dataset, new.window, span.end).totals.items
+    is_empty = not window_for(tables, new, span.end).totals.items
     renewed = with_window(tables, new, None if is_empty else span.end)
     return item if renewed == new else item._replace(spec=replace(item.spec, new=renewed))
 

@@ -8,7 +8,8 @@ generation: it marks those that do not lead to its target as *abandoned*.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from ringraft.state.model import Rejected
 from ringraft.state.queue.storage.indexes import Indexes
@@ -16,6 +17,8 @@ from ringraft.state.training.records import AncestryRecord, GenerationRecord, Ro
 
 GENERATIONS_SINCE = 8
 EXPERIMENTS_SHOWN = 8
+LINE_MAX = 10_000
+"""The most ancestors of a model that are followed, which takes a few milliseconds."""
 
 Ranges = tuple[tuple[int, int], ...]
 """(first, last) of each range of generations, in rising order."""
@@ -81,6 +84,35 @@ def head(tables: TrainingTables, key: str) -> int:
 def kept(tables: TrainingTables, key: str) -> list[int]:
     """The generations whose trainer's state is kept, oldest first."""
     return [number for _, number in ancestry_of(tables, key).kept]
+
+
+def of_state(tables: TrainingTables, key: str) -> GenerationRecord | None:
+    """The generation that the trainer's present state comes from, if it has one and that is known."""
+    dataset = tables.datasets.get(key)
+    if dataset is None or not dataset.state:
+        return None
+    return generation(tables, key, ancestry_of(tables, key).state_of)
+
+
+def line_of(tables: TrainingTables, key: str, model: bytes, *, has_state: bool) -> Iterator[bytes]:
+    """Yield the model that a training which is given ``model`` now updates, and then its ancestors, also before a fork.
+
+    A trainer with a state updates the model of that state. An empty model stands for none, before the first training.
+    """
+    record = of_state(tables, key) if has_state else None
+    record = record or generation(tables, key, number_of(tables, key, model))
+    yield model if record is None else record.model
+    for _ in range(LINE_MAX):
+        if record is None or not (record.parent_model or record.work_id):
+            return
+        if record.parent_model != record.model:
+            yield record.parent_model
+        record = generation(tables, record.parent_key or record.key, record.parent)
+
+
+def fresh_models(tables: TrainingTables, key: str, model: bytes, max_lag: int, *, has_state: bool) -> set[bytes]:
+    """The models whose games have at most this lag in such a training."""
+    return set(islice(line_of(tables, key, model, has_state=has_state), max_lag + 1))
 
 
 def would_restart(tables: TrainingTables, key: str) -> bool:

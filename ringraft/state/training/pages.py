@@ -99,6 +99,26 @@ def totals_of(page: GamesPageRecord, chosen: Sequence[int]) -> Totals:
     return Totals(len(rows), sum([row[1] for row in rows]), sum([row[2] for row in rows]), len(sizes), sum(sizes))
 
 
+class _Games(msgspec.Struct, array_like=True, gc=False):
+    """The start of an encoded item. Its other fields are skipped."""
+
+    wall_ms: int
+    games: int
+
+
+_decode_games = msgspec.msgpack.Decoder(list[_Games]).decode
+
+
+def games_by_model(page: GamesPageRecord) -> list[tuple[bytes | None, int]]:
+    """The model and the games of each item. The model is empty if none played, and None if that is unknown."""
+    if not page.origins:
+        return [(None, item.games) for item in items_of(page)]
+    summary = summary_of(page)
+    models = [model or (b"" if generation == 0 else None) for model, generation, *_ in summary.players]
+    items = _decode_games(ARRAY_START + len(summary.player_numbers).to_bytes(2) + page.items)
+    return [(models[number], item.games) for number, item in zip(summary.player_numbers, items, strict=True)]
+
+
 def rows_of(page: GamesPageRecord) -> list[tuple[Any, ...]]:
     """(wall_ms, games, rows, files) of each item, then its work_id if the page has a summary, and any opponent."""
     unpacker = msgpack.Unpacker(use_list=False, read_size=len(page.items), max_buffer_size=len(page.items))

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ringraft.state import view
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
 from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations, loops, protection
+from ringraft.state.training import generations, lag, loops, protection
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
-from ringraft.training.history.loops import best_of, first_generation_of
+from ringraft.training.history.loops import best_of, first_generation_of, settings_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.stages.resolve import GAME_REMOVED
@@ -43,6 +43,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     if loop is not None:
         facts["changes"] = unpacked_map(loop.changes)
         facts["strength"] = read_strength(tables, loop)
+        facts |= _read_lag(tables, loop, config)
         facts["league"] = league.match_opponents(tables, loop)
     return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
 
@@ -87,6 +88,21 @@ def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
     return {
         "strongest": tables.generations[loop.key, strongest[0]].model.hex(),
         "distant": () if current is None else current.distant,
+    }
+
+
+def _read_lag(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, list[str]]:
+    """The fields of ``Standing`` that a loop with ``max_lag`` needs, for each model that a step may go on from."""
+    max_lag = settings_of(loop).max_lag
+    if max_lag is None or loop.is_endless:
+        return {}
+    named = (config.get("best"), config.get("candidate"), best_of(tables, loop.key))
+    models = sorted({sha256_of(model) or b"" for model in named})
+    return {
+        "trainer_line": [model.hex() for model in lag.trainer_line(tables, loop.key, max_lag)],
+        "without_fresh_games": [
+            model.hex() for model in models if not lag.fresh_games(tables, loop.key, model, max_lag, wanted=1)
+        ],
     }
 
 

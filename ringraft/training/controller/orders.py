@@ -47,5 +47,8 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
     game = game_of(tables, train.work_type, variant)
     gates_max = 2 if game is not None and game.has_state else 1
     gate, opening = msgpack.packb(parts.gate), msgpack.packb(parts.opening)
-    lead_games = 0 if loop.game.trainer_plays else settings.lead_games
-    return EndlessOrder(play, train, gate, opening, gates_max, lead_games)
+    if loop.game.trainer_plays:
+        return EndlessOrder(play, train, gate, opening, gates_max)
+    if settings.max_lag is not None and settings.max_lag < gates_max:
+        gates_max = 1  # Otherwise every judged model would be too old to play.
+    return EndlessOrder(play, train, gate, opening, gates_max, settings.lead_games, settings.max_lag)

@@ -135,5 +135,6 @@ def _new_item(parent: Item, fields: Mapping[str, Any]) -> NewItem:
         class_key=parent.spec.new.class_key,
         experiment=dataset.get("name", ""),
         window=window if any(window) else None,
+        max_lag=dataset.get("max_lag"),
         avoided_nodes=tuple(sorted(fields.get("avoided_nodes", ()))),
     )

@@ -78,6 +78,7 @@ def settings_at(tables: Tables, key: str, number: int) -> dict[str, Any]:
     if generation is None or not generation.work_id or (loop := newest_loop(tables, generation.key)) is None:
         return {}
     settings = changes.settings_before(loop, changes.changes_after(tables, generation))
+    settings.pop("trainer_plays", None)  # A loop's config has this fact about its game beside the settings.
     for game in versions_of(tables, registered_name(tables, loop.class_key)):
         if game.version == generation.game_version:
             described = unpacked_map(game.description)

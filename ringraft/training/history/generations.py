@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from ringraft.responses.play import GamesLag
 from ringraft.responses.training import Branches, Generation, GenerationRange
 from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import fixed_window
+from ringraft.state.training.records import Lag
 from ringraft.state.view import rfc3339, window_view
+
+MEAN_DIGITS = 2
+SHARE_DIGITS = 4
 
 
 def generation_view(tables: Tables, one: GenerationRecord) -> Generation:
@@ -23,9 +28,19 @@ def generation_view(tables: Tables, one: GenerationRecord) -> Generation:
         "parent_config": (one.parent_key or one.key) if one.parent else None,
         "through": "state" if one.is_from_state else "model" if one.parent_model else None,
         "window": window_view(window) if (window := fixed_window(one)) else None,
+        "lag": None if one.lag is None else _lag_view(one.lag),
         "has_state": bool(one.state),
         "can_roll_back": bool(one.state) or not one.has_state,
         "is_abandoned": generations.is_abandoned(tables, one.key, one.number),
+    }
+
+
+def _lag_view(lag: Lag) -> GamesLag:
+    return {
+        "mean": round(lag.total / lag.games, MEAN_DIGITS) if lag.games else None,
+        "max": lag.most if lag.games else None,
+        "fresh_share": round(lag.fresh_games / (lag.games + lag.unknown_games), SHARE_DIGITS),
+        "unknown_games": lag.unknown_games,
     }
 
 

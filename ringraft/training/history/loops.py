@@ -11,20 +11,23 @@ from ringraft.games.description import players_of
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopFigures, LoopReport
+from ringraft.state.model import WindowSize
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, FAILED, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
-from ringraft.state.training.datasets import games_of, size_of, window_of
+from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
 from ringraft.state.training.health import use_view
+from ringraft.state.training.lag import cut_window
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
 from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.league import league_view
 from ringraft.training.history.plans import Lookup, progress_of
+from ringraft.training.planners.rounds.progress import AFTER_GATE, AFTER_TRAINING
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.ratings.statistics import between_two
 
@@ -60,6 +63,22 @@ def _read_settings(settings: bytes, changes: bytes) -> LoopSettings:
     return LoopSettings.of_unchecked(changed(unpacked_map(settings), unpacked_map(changes)))
 
 
+def is_in_lockstep(record: LoopRecord) -> bool:
+    """Whether the loop runs with ``max_lag=0``, so that its self-play and its trainings take turns."""
+    if record.state != ACTIVE or settings_of(record).max_lag != 0:
+        return False
+    return not unpacked_map(record.settings).get("trainer_plays")
+
+
+def next_window(tables: Tables, key: str, size: WindowSize) -> Window:
+    """Return a run's window of this size, within the ``max_lag`` of its unfinished loop."""
+    window = window_of(tables, games_of(tables, key), size)
+    for loop in tables.loops.values():
+        if loop.key == key and not loop.has_ended and (max_lag := settings_of(loop).max_lag) is not None:
+            window = cut_window(tables, key, window, max_lag)
+    return window
+
+
 def first_generation_of(record: LoopRecord) -> int:
     """Return the run's number of the first generation that a loop trains."""
     first = unpacked_map(record.settings).get("first_generation")
@@ -93,6 +112,8 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
     report = _endless_report(tables, record) if record.order else cast(LoopReport, _step_report(record, lookup))
     if record.state != ACTIVE:
         report["state"] = record.state.lower()
+    if not record.is_endless and is_in_lockstep(record):
+        report["is_held_back"] = report.get("step") in (AFTER_TRAINING, AFTER_GATE)
     why: str | None = record.why
     if record.state == ACTIVE:
         why = why_delayed(tables, record) or stuck or _why_worker_waits(tables, record)
@@ -187,7 +208,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
     live = live_items(tables, record.loop_id)
     tallies = [tables.tallies[name] for name in map(campaign_id, orders) if name in tables.tallies]
     error = next((tally.error for tally in tallies if tally.error and not record.has_ended), None)
-    dataset, is_training = games_of(tables, record.key), any(one.spec.new.work_type == "training" for one in live)
+    is_training = any(one.spec.new.work_type == "training" for one in live)
     if record.order.train.trainer_plays and not record.gates:
         is_training = True  # It waits only for a worker.
     found: LoopReport = {
@@ -197,7 +218,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "generations": None,
         "step": "judge" if is_training else "promote" if record.gates else "train",
         "best": best_of(tables, record.key),
-        "files": window_of(tables, dataset, with_new_games(tables, record, size_of(orders[1]))).totals.files,
+        "files": next_window(tables, record.key, with_new_games(tables, record, size_of(orders[1]))).totals.files,
         "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],
         "items": dict(Counter(str(one.state) for one in live)),
         "campaigns": list(map(campaign_id, orders)),

@@ -144,6 +144,10 @@ class Standing:
     """Whether the user's program assigns the seats, and may do so wrongly."""
     takes_first_game: bool
     """Whether that program gets the number of each item's first game."""
+    trainer_line: Sequence[str]
+    """With ``max_lag``: as in ``state.training.lag``."""
+    without_fresh_games: Sequence[str]
+    """With ``max_lag``: the models from which a training would get no games now. An empty one stands for none."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:
@@ -171,6 +175,8 @@ class Standing:
             league=known.get("league", ()),
             program_seats=program.get("program_seats", False),
             takes_first_game=program.get("takes_first_game", False),
+            trainer_line=known.get("trainer_line", ()),
+            without_fresh_games=known.get("without_fresh_games", ()),
         )
 
     def has_newer_best(self, candidate: str) -> bool:

@@ -99,6 +99,10 @@ def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:
             f"/games_from: is {settings.games_from}, but the trainer of {game.board_type} plays its own games; "
             "leave it out"
         )
+    if settings.max_lag is not None and settings.games_from:
+        raise ArgumentError(
+            f"/max_lag: is {settings.max_lag}, but with games_from the models of another run play; give max_lag=null"
+        )
     games = settings.num_games
     if 0 < settings.lead_games < games:
         raise ArgumentError(
@@ -114,4 +118,6 @@ def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:
 def needs_dataset(settings: LoopSettings) -> bool:
     """Whether a loop has a name, or asks for a window that it could not list itself."""
     is_large = (settings.window or 0) > WINDOW_MAX or settings.num_games > GAMES_MAX
-    return is_large or any(name in settings.given for name in ("name", "window_games", "from", "games_from"))
+    if is_large or settings.max_lag is not None:
+        return True
+    return any(name in settings.given for name in ("name", "window_games", "from", "games_from"))

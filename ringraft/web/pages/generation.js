@@ -7,7 +7,7 @@ import { trainingLink } from "../branches.js";
 import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
-import { bytes, count, gameName, NONE, number, plural, shortHash, words } from "../format.js";
+import { bytes, count, gameName, NONE, number, percent, plural, shortHash, words } from "../format.js";
 import { loadViewerFile, viewerCard } from "../viewer.js";
 import {
   badge,
@@ -43,6 +43,7 @@ import {
  * @property {string | null} parent_config
  * @property {number} parent_generation
  * @property {{ games: number } | null} window
+ * @property {import("../curves.js").Lag | null} [lag]
  * @property {boolean} is_best
  * @property {boolean} is_abandoned
  * @property {boolean} is_provisional
@@ -181,9 +182,16 @@ function originCard(details) {
       ["Training", details.work_id ? itemLink(details.work_id) : "Elsewhere"],
       ["Created", timeAgo(details.created_at)],
       ["Window", details.window && plural(details.window.games, "game")],
+      ["Lag", details.lag && lagText(details.lag)],
       ["Code", details.version && `Version ${details.version}`],
     ),
   );
+}
+
+/** @param {import("../curves.js").Lag} lag */
+function lagText({ mean, max, fresh_share: freshShare, unknown_games: unknown }) {
+  const known = mean !== null && `mean ${number(mean)}, at most ${max}, ${percent(100 * freshShare)} fresh`;
+  return [known, unknown > 0 && `unknown for ${plural(unknown, "game")}`].filter(Boolean).join("; ");
 }
 
 /** @param {Details} details */

@@ -108,13 +108,18 @@ export function view(report, { path: [, kind, id] }) {
     ),
     trouble && notice(report.state === "failed" ? "red" : "amber", linked(trouble, report.failed_item)),
     problemNotices(report.problems ?? []),
-    report.is_held_back && notice("blue", "Self-play waits for the next training, as lead_games asks."),
+    report.is_held_back && notice("blue", whyHeldBack(report)),
     warningNotice(report, namerOf(report.models)),
     report.board_type && (kind !== "loop" || report.history)
       ? VIEWS[kind](report)
       : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
   ];
 }
+
+const whyHeldBack = ({ settings }) =>
+  settings?.max_lag === 0
+    ? "Self-play starts no more games until the next model, as max_lag=0 asks."
+    : "Self-play waits for the next training, as lead_games asks.";
 
 /** The text, with a link in place of the item's id, or else after it. */
 function linked(text, workId) {

@@ -3,7 +3,7 @@
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
 import { branchButtons, branchesCard, exclusionsCard, trainingLink } from "../branches.js";
-import { changesCard, generationHref, lossCards, marksOf, statCards } from "../curves.js";
+import { changesCard, generationHref, lagCard, lossCards, marksOf, statCards } from "../curves.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { comparisonCards } from "../experiments.js";
@@ -155,10 +155,11 @@ export function view(loaded, { path, params }) {
   const marks = marksOf(progress, loaded.branches);
   const stats = statCards(progress, marks);
   const losses = lossCards(progress, marks);
+  const trainerPlays = plans.find((plan) => plan.kind === "loop")?.trainer_plays;
   return [
     top,
     compared && h("h2", "The run without a name"),
-    summary(progress, verdict, spanOf(params)),
+    summary(progress, trainerPlays, spanOf(params)),
     card(
       "Elo by generation",
       { id: "elo", aside: h("small", `95% intervals${search}. Click a point to see its games.`) },
@@ -170,11 +171,13 @@ export function view(loaded, { path, params }) {
     h(
       "div.grid.auto",
       losses.length > 0 ? losses : noLossCard(),
-      card(
-        "Games per hour",
-        { id: "games" },
-        gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
-      ),
+      lagCard(progress, marks),
+      !trainerPlays &&
+        card(
+          "Games per hour",
+          { id: "games" },
+          gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
+        ),
     ),
     changesCard(progress),
     dataset?.items > 0 && [datasetCard(dataset), exclusionsCard(dataset)],
@@ -212,7 +215,7 @@ const loss = (value) => (Math.abs(value) < 0.01 ? number(value) : thousandths(va
 const fileName = (config, model) =>
   `${config.replace(":", "-")}-generation-${model.generation}-${model.name?.split("/").at(-1) ?? shortHash(model.model)}`;
 
-function summary(progress, verdict, span) {
+function summary(progress, trainerPlays, span) {
   const { config, games, models } = progress;
   const best = bestModel(progress);
   return h(
@@ -226,7 +229,7 @@ function summary(progress, verdict, span) {
         count(models.at(-1)?.generation ?? 0),
         models.length > 0 && ["newest ", timeAgo(models.at(-1).created_at)],
       ],
-      [
+      !trainerPlays && [
         "Games per hour",
         count(games.per_hour),
         `${plural(games.total, "game")} in the last ${duration(SPANS_S[span])}`,

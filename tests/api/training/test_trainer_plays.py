@@ -1,7 +1,12 @@
 """Loops of a game that has only ``train`` and ``match``, and the statistics that a training reports."""
 
+import csv
+import io
+
+import click
 import pytest
 
+from ringraft.cli.training.generations import print_generations_csv
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.training import of_training
 from ringraft.problems.work import stuck_loops
@@ -115,7 +120,7 @@ async def test_an_older_worker_gets_its_matches_but_not_its_trainings(run):
     assert (await run.claim())["work_type"] == "evaluation"
 
 
-async def test_the_statistics_of_each_training_are_kept_with_numbers_that_exploded(run):
+async def test_the_statistics_of_each_training_are_kept_with_numbers_that_exploded(run, capsys):
     await run.begin("endless")
     reported = [{"approx_kl": 0.015}, {"approx_kl": 27, "norm": 1e300}, {"approx_kl": "NaN"}]
     for generation, stats in enumerate(reported):
@@ -127,3 +132,9 @@ async def test_the_statistics_of_each_training_are_kept_with_numbers_that_explod
     await archive(run.api.node)
     for path, rows in ((f"/training/progress?config={KEY}", "models"), (f"/models/{KEY}/details", "items")):
         assert [row["train_stats"] for row in (await run.get(path))[rows]] == reported
+    details = (await run.get(f"/models/{KEY}/details"))["items"]
+    assert details[0]["settings"] == SIZES
+    with click.Context(click.Command("list")):
+        print_generations_csv(details)
+    exported = csv.DictReader(io.StringIO(capsys.readouterr().out))
+    assert [row["train_stats.approx_kl"] for row in exported] == ["0.015", "27", "NaN"]

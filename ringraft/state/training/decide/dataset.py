@@ -35,6 +35,7 @@ from ringraft.state.training.decide.volume import with_closed
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
+from ringraft.state.training.lag import LAG_SINCE
 from ringraft.state.training.league import LEAGUES_SINCE, OPPONENT_CHARS_MAX
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
@@ -82,8 +83,9 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
     assert grant is not None
     config, best = unpacked_map(new.config), tables.configs.get(key_of(new))
     model = sha256_of(str(config.get("model")).partition("@")[0]) or b""
-    if "model" not in config and new.game is not None and best is not None:
-        # The worker of a registered game reads the best model when it gets the item.
+    is_made_at_claim = tables.version >= LAG_SINCE and item.spec.campaign is not None and not item.history
+    if "model" not in config and new.game is not None and best is not None and not is_made_at_claim:
+        # The worker of a registered game reads the best model when it gets the item, unless that was just created.
         granted_ms = grant.started_wall_ms or grant.expires_wall_ms - grant.lease_ms
         # Of the promotions before version 8, only the last one's time is known.
         replaced = best.replaced or ((best.promoted_wall_ms or 0, best.former[-1] if best.former else b""),)

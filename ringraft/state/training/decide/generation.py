@@ -12,7 +12,7 @@ from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked_map
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, lag, loops
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR, key_of, span_of
 from ringraft.state.training.decide import play
@@ -129,13 +129,11 @@ def with_trained(
         ledger.ancestry = _with_mixing(tables, ledger.ancestry, item, end)
     if model is None:
         return ledger.records()
+    given = sha256_of(unpacked_map(end.result).get("from_model")) or sha256_of(unpacked_map(new.config).get("model"))
     if resumes:
         parent = ledger.get(ledger.ancestry.state_of)
         origin = (key, ledger.ancestry.state_of, parent.model if parent is not None else b"")
     else:
-        given = sha256_of(unpacked_map(end.result).get("from_model")) or sha256_of(
-            unpacked_map(new.config).get("model")
-        )
         origin = _origin_of(tables, key, given or b"")
     has_state = new.has_state and bool(after.state)
     ledger.add(
@@ -153,6 +151,7 @@ def with_trained(
             is_from_state=resumes,
             span=new.span,
             left_out=new.left_out,
+            lag=lag.measure(tables, item, given or b""),
             position=span.end.items if (span := span_of(new)) else after.totals.items,
             has_state=has_state,
             state=after.state if has_state else (),

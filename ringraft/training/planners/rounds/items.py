@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.state.model import Purpose
+from ringraft.state.training.lag import choose_player
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.gate import make_checks
 from ringraft.training.planners.judging import Item, Judge
@@ -28,7 +29,8 @@ class Items:
         loop = self.loop
         part = self._repeated(f"g{self._number + later}.play")
         seed = derived_seed(loop.seed, part) if self.progress.repeats else loop.seed
-        simulations = loop.settings.simulations if self.progress.best else loop.settings.first_simulations
+        player = self._player
+        simulations = loop.settings.simulations if player else loop.settings.first_simulations
         items = []
         for first in range(0, games, loop.games_per_item):
             fields = {
@@ -36,7 +38,7 @@ class Items:
                 "simulations": simulations,
                 "seed": derived_seed(seed, self.progress.generation + later, first, bits=53),
             }
-            items.append(self._with_best(f"{self.name}.{part}.{first}", "selfplay", fields))
+            items.append(self._with_model(f"{self.name}.{part}.{first}", "selfplay", fields, player))
         return _with_origin(items, self._number + later, Purpose.PLAY)
 
     @property
@@ -50,9 +52,11 @@ class Items:
             "epochs": self.loop.settings.epochs,
             "seed": derived_seed(self.loop.seed, "train", progress.generation, *progress.retrained, bits=53),
         }
-        item = self._with_best(self.training_id, "training", fields)
+        item = self._with_model(self.training_id, "training", fields, progress.best)
         if progress.files is None and not self.loop.game.trainer_plays:
             item["game_dataset"] = {**item.get("game_dataset", {}), **self.loop.window}
+            if self.loop.settings.max_lag is not None:
+                item["game_dataset"]["max_lag"] = self.loop.settings.max_lag
         return _with_origin([item], self._number, Purpose.TRAIN)
 
     def make_gate_games(
@@ -92,12 +96,19 @@ class Items:
         items = self.loop.judge.match(self.name, part, players, range(games), self._seed(part))
         return _with_origin(items, 0, Purpose.TEST)
 
-    def _with_best(self, work_id: str, work_type: str, fields: Mapping[str, Any]) -> Item:
+    def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:
         """No model is an explicit null where the item would default to the run's best model."""
         item = self.loop.game.item(work_id, self.name, work_type, fields)
-        if self.progress.best is not None or self.loop.game.description.items_take_best:
-            item["config"]["model"] = self.progress.best
+        if model is not None or self.loop.game.description.items_take_best:
+            item["config"]["model"] = model
         return item
+
+    @property
+    def _player(self) -> str | None:
+        max_lag = self.loop.settings.max_lag
+        if max_lag is None:
+            return self.progress.best
+        return choose_player(self.progress.best or "", self.loop.judge.standing.trainer_line, max_lag) or None
 
     @property
     def _number(self) -> int:

@@ -90,6 +90,8 @@ class Turn:
 
     def add_due_work(self) -> Step:
         progress = self._progress
+        if self._has_games and (progress.best or "") in self._standing.without_fresh_games:
+            self._drop_games()
         cycle = self._cycle()
         if cycle.is_over:
             return self._add_last_matches()
@@ -101,8 +103,14 @@ class Turn:
             items += self._items.make_games(cycle.with_training().games_wanted or 0, later=1)
         return self._wait_for(items, AFTER_TRAINING)
 
+    def _drop_games(self) -> None:
+        """Play the generation's games again, because they are excluded or exceed ``max_lag``."""
+        self._has_games = False
+        self._progress.repeats += 1
+        self._progress.played = 0
+
     def _cycle(self) -> Cycle:
-        """The loop is one that plays a generation ahead, and stops."""
+        """The loop is one that plays a generation ahead if ``max_lag`` allows it, and stops."""
         games = self._settings.num_games
         generations_left = self._settings.generations - self._progress.generation
         return Cycle(
@@ -110,6 +118,7 @@ class Turn:
             new_games=games if self._has_games or not self._plays else 0,
             lead_games=games,
             trainings_left=max(generations_left, 1 if self._has_begun else 0),
+            max_lag=self._settings.max_lag,
         )
 
     def _wait_for(self, items: Sequence[Item], next_step: str) -> Step:
