@@ -63,6 +63,7 @@ TIERS = {
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
+        "node/test_libraries.py",
         "pools/providers/test_slurm.py", "ops", "games/test_check.py", "games/test_examples.py",
         "games/test_check_trainer.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
