@@ -37,6 +37,7 @@ from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
 from ringraft.state.training.lag import LAG_SINCE
 from ringraft.state.training.league import LEAGUES_SINCE, OPPONENT_CHARS_MAX
+from ringraft.state.training.loops import loop_id_of
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
 from ringraft.state.training.results import data_files, games_played
@@ -92,9 +93,16 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
         model = next((one for until_ms, one in replaced if until_ms > granted_ms), best.model)
     generation = (number_of(tables, key_of(new), model) or None) if model else 0
     version = None if new.game is None else new.game[1]
-    opponent = config.get("opponent") if tables.version >= LEAGUES_SINCE else None
-    opponent = opponent[:OPPONENT_CHARS_MAX] if isinstance(opponent, str) else ""
-    return Origin(item.spec.work_id, grant.node_id, model, generation, version, opponent)
+    return Origin(item.spec.work_id, grant.node_id, model, generation, version, _opponent(tables, item, config))
+
+
+def _opponent(tables: TrainingTables, item: Item, config: dict[str, Any]) -> str:
+    """Outside a league, a declared executor may give the field any meaning."""
+    opponent = config.get("opponent")
+    if tables.version < LEAGUES_SINCE or not isinstance(opponent, str):
+        return ""
+    is_known = item.spec.new.game is not None or loop_id_of(tables, item) in tables.leagues
+    return opponent[:OPPONENT_CHARS_MAX] if is_known else ""
 
 
 def with_trainer_state(tables: TrainingTables, item: Item, op: Complete, at: EntryContext) -> Records | Rejected:
