@@ -6,29 +6,17 @@ A name belongs to a model, which then is ``NAME@800`` with 800 simulations, or t
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.games import game_catalog
-from ringraft.api.server.leader import commit
-from ringraft.api.server.route import Call
-from ringraft.auth.problems import Problem
-from ringraft.base import player_name
-from ringraft.games.arguments import BEST, MODEL_FIELDS
-from ringraft.state.commands import NameAgents
-from ringraft.state.model import Command
-from ringraft.state.records import AgentName
+from ringraft.games.arguments import MODEL_FIELDS
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_name
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
-from ringraft.training import catalog
 from ringraft.training.ratings.results import model_of
 
 WITH_SIMULATIONS: Final = re.compile(r"(.+)(@[0-9]+)")
-HASH_DIGITS: Final = 8
-"""Of models that would have the same name, each gets so much of its hash behind it."""
-STEM_CHARS_MAX: Final = player_name.CHARS_MAX - len("-@100000") - HASH_DIGITS
 
 
 def name_of(names: Mapping[str, str], agent: str) -> str | None:
@@ -68,22 +56,6 @@ def resolved(tables: Tables, config: Mapping[str, Any], variant: str) -> dict[st
     return {field: agent_of(value) if field in MODEL_FIELDS else value for field, value in config.items()}
 
 
-async def why_taken(call: Call, variant: str, names: Iterable[str]) -> dict[str, str]:
-    """Return the reason for each name that no model can get, because it means another agent."""
-    tables, results = call.node.replica.machine.tables, call.node.results
-    game = game_catalog.of_config(tables, {"board_type": game_name(variant)})
-    recorded = set[str]() if results is None else await results.recorded_agents(variant)
-    reasons = {}
-    for name in names:
-        if name == BEST or model_of(name)[0] or WITH_SIMULATIONS.fullmatch(name):
-            reasons[name] = "has the form of a model, a generation or a number of simulations"
-        elif name in game.agents or (game.source != catalog.EXECUTOR and game.is_agent(name)):
-            reasons[name] = f"is a fixed agent of {game.name}"
-        elif name in recorded:
-            reasons[name] = f"is a player with results in {variant}"
-    return reasons
-
-
 def unnamed(tables: Tables, variant: str, agents: Iterable[str]) -> list[str]:
     """Return the models of these agents that have no name, and are no generation of one of the variant's runs."""
     if tables.version < NAMES_SINCE:
@@ -93,28 +65,3 @@ def unnamed(tables: Tables, variant: str, agents: Iterable[str]) -> list[str]:
     runs = [run for run in tables.indexes.generations if run.partition(":")[0] == variant]
     trained = tables.indexes.model_generations
     return [model for model in models if not any((run, bytes.fromhex(model)) in trained for run in runs)]
-
-
-async def propose(call: Call, variant: str, wishes: Mapping[str, str]) -> list[str]:
-    """Give unnamed models these names, each made unique. Return a warning if that fails. Raises Problem."""
-    stems = {model: _stem(text) for model, text in wishes.items()}
-    stems = {model: stem for model, stem in stems.items() if player_name.is_name(stem)}
-    if not stems:
-        return []
-    uses = Counter(stems.values())
-    uses.update([*await why_taken(call, variant, uses), *names_of(call.node.replica.machine.tables, variant).values()])
-    names = [
-        AgentName(model, stem if uses[stem] == 1 else f"{stem}-{model[:HASH_DIGITS]}") for model, stem in stems.items()
-    ]
-    try:
-        await commit(call, Command(NameAgents(variant, tuple(names))))
-    except Problem as problem:
-        if problem.code not in ("queue_full", "conflict"):
-            raise
-        return [f"its models are shown by their hashes, because {problem.detail}"]
-    return []
-
-
-def _stem(text: str) -> str:
-    """A long name is cut at the front, because checkpoints differ at the end."""
-    return player_name.normalized(player_name.normalized(text)[-STEM_CHARS_MAX:])

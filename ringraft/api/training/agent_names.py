@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from ringraft.api.games import agent_names, model_names, variants
+from ringraft.api.games import agent_names, game_catalog, model_names, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
@@ -15,16 +16,24 @@ from ringraft.api.training.elo import AGENT, PLAYER
 from ringraft.api.training.file_names import read_names
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base import player_name
 from ringraft.base.schema import Checker, Fault, Field, Nullable, Object, String, shown
+from ringraft.games.arguments import BEST
 from ringraft.responses.players import AgentNamed
 from ringraft.state.commands import NameAgents
+from ringraft.state.model import Command
 from ringraft.state.records import AgentName
+from ringraft.state.training.boards import game_name
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.training.decide.agent_name import NAMES_SINCE
+from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
+from ringraft.training import catalog
 from ringraft.training.ratings.results import identity, model_of
 
 FILE_NAMES_S: Final = 3.0
 """The time that the start of a plan waits for the names of files that are on other nodes."""
+HASH_DIGITS: Final = 8
+"""Of models that would have the same name, each gets so much of its hash behind it."""
+STEM_CHARS_MAX: Final = player_name.CHARS_MAX - len("-@100000") - HASH_DIGITS
 BODY: Final = Object(
     {
         "config": Field(String(256, 1), "A game or a variant.", required=True),
@@ -33,6 +42,47 @@ BODY: Final = Object(
     }
 )
 VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False, Checker(BODY))
+
+
+async def _why_taken(call: Call, variant: str, names: Iterable[str]) -> dict[str, str]:
+    """Return the reason for each name that no model can get, because it means another agent."""
+    tables, results = call.node.replica.machine.tables, call.node.results
+    game = game_catalog.of_config(tables, {"board_type": game_name(variant)})
+    recorded = set[str]() if results is None else await results.recorded_agents(variant)
+    reasons = {}
+    for name in names:
+        if name == BEST or model_of(name)[0] or agent_names.WITH_SIMULATIONS.fullmatch(name):
+            reasons[name] = "has the form of a model, a generation or a number of simulations"
+        elif name in game.agents or (game.source != catalog.EXECUTOR and game.is_agent(name)):
+            reasons[name] = f"is a fixed agent of {game.name}"
+        elif name in recorded:
+            reasons[name] = f"is a player with results in {variant}"
+    return reasons
+
+
+async def propose(call: Call, variant: str, wishes: Mapping[str, str]) -> list[str]:
+    """Give unnamed models these names, each made unique. Return a warning if that fails. Raises Problem."""
+    stems = {model: _stem(text) for model, text in wishes.items()}
+    stems = {model: stem for model, stem in stems.items() if player_name.is_name(stem)}
+    if not stems:
+        return []
+    uses = Counter(stems.values())
+    uses.update([*await _why_taken(call, variant, uses), *names_of(call.node.replica.machine.tables, variant).values()])
+    names = [
+        AgentName(model, stem if uses[stem] == 1 else f"{stem}-{model[:HASH_DIGITS]}") for model, stem in stems.items()
+    ]
+    try:
+        await commit(call, Command(NameAgents(variant, tuple(names))))
+    except Problem as problem:
+        if problem.code not in ("queue_full", "conflict"):
+            raise
+        return [f"its models are shown by their hashes, because {problem.detail}"]
+    return []
+
+
+def _stem(text: str) -> str:
+    """A long name is cut at the front, because checkpoints differ at the end."""
+    return player_name.normalized(player_name.normalized(text)[-STEM_CHARS_MAX:])
 
 
 async def name_after_files(call: Call, variant: str, config: Mapping[str, Any]) -> list[str]:
@@ -45,7 +95,7 @@ async def name_after_files(call: Call, variant: str, config: Mapping[str, Any]) 
         async with asyncio.timeout(min(FILE_NAMES_S, call.left_s() / 2)):
             files = await read_names(call, models)
         wishes = {model: file.text for model, file in zip(models, files, strict=True) if file is not None}
-    return await agent_names.propose(call, variant, wishes)
+    return await propose(call, variant, wishes)
 
 
 async def name_agent(call: Call) -> AgentNamed:
@@ -65,7 +115,7 @@ async def name_agent(call: Call) -> AgentNamed:
         fix = "give its SHA-256, GAME[:NAME]@N or its present name"
         raise Problem("not_found", f"agent is {shown(agent)}, which is no model of {variant}; {fix}")
     await call.node.replica.wait_archived()
-    if name is not None and (reason := (await agent_names.why_taken(call, variant, [name])).get(name)):
+    if name is not None and (reason := (await _why_taken(call, variant, [name])).get(name)):
         raise Problem("conflict", f"name is {shown(name)}, which {reason}; choose another")
     op = NameAgents(variant, (AgentName(agent, name or ""),), replaces=True)
     await commit(call, call.command(VERB, op), VERB)

@@ -11,6 +11,7 @@ from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import elo
+from ringraft.api.training.agent_names import propose
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import Array, Boolean, Checker, Fault, Field, Integer, Map, Object, String, shown
@@ -73,11 +74,15 @@ class _Place(NamedTuple):
     """The ``work_id`` of the result that is there."""
 
 
+def _agents_of(result: Body) -> list[str]:
+    return [*(result[name] for name in elo.PAIR if name in result), *result.get("seats", ())]
+
+
 def _checked(tables: Tables, variant: str, results: Sequence[Body]) -> list[Json]:
     """Return the results in the form of the result log, without their keys. Raises Problem."""
     game = game_catalog.of_config(tables, variants.split_variant(tables, {"board_type": variant}))
     players = players_of(variant)
-    given = list(dict.fromkeys(agent for result in results for agent in agent_names.agents_in(result)))
+    given = list(dict.fromkeys(agent for result in results for agent in _agents_of(result)))
     faults: list[Fault] = []
     named = agent_names.resolved(tables, {"agents": given}, variant)
     agents = model_names.resolved(tables, named, variant, faults, is_open=True, takes_best=False)["agents"]
@@ -156,7 +161,7 @@ async def import_results(call: Call) -> ResultsImported:
             model: body.get("names", {}).get(model, "")
             for model in agent_names.unnamed(tables, variant, config["agents"])
         }
-        warnings = await agent_names.propose(call, variant, wishes)
+        warnings = await propose(call, variant, wishes)
     known = [place.known_as for place in places]
     return {
         "config": variant,

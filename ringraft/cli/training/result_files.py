@@ -129,7 +129,7 @@ def read(path: str) -> ResultFile:
     except (pgn.PgnError, RowsError) as error:
         raise RowsError(f"{file.name}: {error}") from None
     if not is_pgn:
-        table = parse_rows(data, file.name, commas="decimal")
+        table = parse_rows(data, file.name, commas="text")
         file.warnings += table.warnings
         try:
             for line, row in zip(table.lines, table.rows, strict=True):
@@ -223,6 +223,8 @@ def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
 def _outcome(line: int, cells: Mapping[str, str]) -> dict[str, Any]:
     """Return the counts of a row that are not zero."""
     if not cells.keys().isdisjoint(COUNTS):
+        if missing := [name for name in COUNTS if name not in cells]:
+            raise RowsError(f"line {line} has no column {missing[0]}; counts need wins, draws and losses, even if 0")
         counts: dict[str, Any] = {name: _count(line, cells, name) for name in (*COUNTS, "void", "distinct")}
         shared = {str(seats): count for seats in SHARERS if (count := _count(line, cells, f"shared{seats}"))}
         if not any(counts[name] for name in (*COUNTS, "void")):
@@ -249,7 +251,7 @@ def _count(line: int, cells: Mapping[str, str], column: str) -> int:
 
 def _points(line: int, cells: Mapping[str, str], column: str) -> float:
     try:
-        points = float(cells.get(column, ""))
+        points = float(cells.get(column, "").replace(",", "."))
     except ValueError:
         points = math.nan
     if not abs(points) <= POINTS_MAX:
