@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,7 +14,7 @@ from ringraft.base import pgn
 from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import plural, render, wants_csv, wants_document
+from ringraft.cli.support.output import echo_err, plural, render, wants_csv, wants_document
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.result_files import AGENT_TAGS, COUNT_OF_RESULT, KEY_TAG
@@ -75,6 +76,8 @@ def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, 
 
 def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
     variant = results[0]["config"]
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")  # The locale's encoding may lack the letters of a name.
     if wants_csv():
         rows = [_csv_row(result, labels, players_of(variant)) for result in results]
         print_csv(list(rows[0]), (row.values() for row in rows))
@@ -107,4 +110,4 @@ async def export(target: Target, run: RunName) -> None:
         raise CommandFailed(ExitCode.ERROR, f"{run.run} has no rated results; `ringraft elo history` lists all results")
     _print(results, labels_of(await ratings.all(results[0]["config"])))
     games = sum(1 if result["points"] else sum(result[name] or 0 for name in COUNTS) for result in results)
-    click.echo(f"exported {plural(games, 'game')} of {results[0]['config']}", err=True)
+    echo_err(f"exported {plural(games, 'game')} of {results[0]['config']}")

@@ -30,6 +30,8 @@ from ringraft.client import ApiError
 from ringraft.client.ratings import Ratings
 from ringraft.training.ratings.imports import BATCH_MAX, ID_PREFIX, KEY_DIGITS
 
+AT_ONCE: Final = 4
+"""Batches in flight. They share the leader's wait for its archive."""
 ID_DIGITS: Final = 12
 SUFFIX_DIGITS: Final = 4
 """They tell apart the imports that have the same bare results."""
@@ -113,23 +115,22 @@ class Sender:
     async def send(self, import_id: str, entries: dict[str, Entry], *, done: int = 0, **fields: Any) -> Answers:
         """Send results in batches. The progress bar has ``done`` results before them."""
         answers, keys = Answers(), list(entries)
-        sent, size = 0, BATCH_MAX
-        while sent < len(keys):
-            batch = {key: entries[key] for key in keys[sent : sent + size]}
-            try:
-                await self._send_batch(import_id, batch, answers, fields)
-            except ApiError as error:
-                if error.code != "too_large" or size == 1:
-                    raise
-                size //= 2
-            else:
-                sent += len(batch)
-                self.progress(done + sent, done + len(keys))
+        batches = [keys[first : first + BATCH_MAX] for first in range(0, len(keys), BATCH_MAX)]
+        for first in range(0, len(batches), AT_ONCE):
+            requests = (
+                self._send_batch(import_id, {key: entries[key] for key in batch}, answers, fields)
+                for batch in batches[first : first + AT_ONCE]
+            )
+            for outcome in await asyncio.gather(*requests, return_exceptions=True):
+                if outcome is not None:
+                    raise outcome
+            self.progress(done + min(len(keys), (first + AT_ONCE) * BATCH_MAX), done + len(keys))
         return answers
 
     async def _send_batch(
         self, import_id: str, batch: dict[str, Entry], answers: Answers, fields: dict[str, Any]
     ) -> None:
+        """Send a batch, in halves if it is too large for one item."""
         results = [{"key": key, **entry.fields} for key, entry in batch.items()]
         for result in results if self.scope else ():
             result.pop("exported_key", None)
@@ -138,8 +139,13 @@ class Sender:
         try:
             answer = await self.ratings.import_results(self.game, import_id, results, names=names or None, **fields)
         except ApiError as error:
-            _raise_with_line(error, self.file, list(batch.values()))
-            raise
+            if error.code != "too_large" or len(batch) == 1:
+                _raise_with_line(error, self.file, list(batch.values()))
+                raise
+            pairs = list(batch.items())
+            for half in (pairs[: len(pairs) // 2], pairs[len(pairs) // 2 :]):
+                await self._send_batch(import_id, dict(half), answers, fields)
+            return
         answers.variant, answers.import_id = answer["config"], answer["import_id"]
         answers.known |= {key: work_id for key, work_id in zip(batch, answer["known"], strict=True) if work_id}
         answers.excluded.update(answer["excluded"])

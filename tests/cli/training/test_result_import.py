@@ -87,7 +87,7 @@ def test_an_interrupted_import_is_completed_under_the_same_id(variant, monkeypat
     with pytest.raises(OSError, match="cable"):
         variant.load(text)
     done = variant.load(text)
-    assert (done["games"], done["known_from"]) == (3, [done["id"]])
+    assert (done["games"], done["known_from"]) == (2, [done["id"]])
     assert variant.board()["a"] == (5, 0, 0)
 
 
