@@ -34,6 +34,7 @@ train:
 match:
   command: [sh, python.sh, worker.py, match]
   warm: true
+  simulations: match_simulations  # MODEL@800 overrides this parameter for one player
   # requirements: {gpu: {count: 0.25}}
 
 agents: [random, rollouts]

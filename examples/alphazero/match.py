@@ -35,9 +35,15 @@ def opening(rng: random.Random) -> Board:
             return board
 
 
-def play(names: list[str], games: int, simulations: int, seed: int, out: str = "") -> dict[str, int]:
+def play(
+    names: list[str], games: int, simulations: int, seed: int, out: str = "", opponent_simulations: int = 0
+) -> dict[str, int]:
     rng = random.Random(seed)
-    players = [load_player(name, simulations, rng) for name in names]
+    candidate, opponent = names
+    players = [
+        load_player(candidate, simulations, rng),
+        load_player(opponent, opponent_simulations or simulations, rng),
+    ]
     openings = [opening(rng) for _ in range((games + 1) // 2)]
     # The games in which it is each player's turn. A player moves in all of them in one batch.
     waiting = [[(board,) for board in boards] for boards in (openings, openings[: games // 2])]

@@ -13,5 +13,7 @@ for line in sys.stdin:
         result = selfplay.play(item["model"], games, int(params["simulations"]), seed, f"{item['out']}/games.jsonl")
     else:
         players = [item["candidate"], item["opponent"]]
-        result = match.play(players, games, int(params["match_simulations"]), seed, item["out"])
+        result = match.play(
+            players, games, item["candidate_simulations"], seed, item["out"], item["opponent_simulations"]
+        )
     print(json.dumps(result), flush=True)

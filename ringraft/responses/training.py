@@ -368,8 +368,6 @@ class Plan(Report):
     id: str
     state: str
     error: str | None
-    agent_names: NotRequired[dict[str, str]]
-    """By agent, the names that the models of a gauntlet or a tournament have."""
 
 
 class PlanStatus(Plan):
@@ -410,7 +408,12 @@ class Opponent(Score):
     bounds: list[float]
 
 
-class GauntletFigures(Score, total=False):
+class NamedAgents(TypedDict, total=False):
+    agent_names: dict[str, str]
+    """By agent, the names that its models have."""
+
+
+class GauntletFigures(Score, NamedAgents, total=False):
     candidate: str
     passed: bool
     errors: int
@@ -460,7 +463,7 @@ class Search(PlanStatus, SearchFigures, total=False):
     history: list[SearchGeneration]
 
 
-class TournamentFigures(TypedDict, total=False):
+class TournamentFigures(NamedAgents, total=False):
     format: Literal["swiss", "round_robin"]
     matches: int
     played: int
