@@ -96,8 +96,8 @@ function tint(score) {
  * @param {Side} opponent
  */
 function cellView(cell, side, opponent) {
-  // The key makes a new element, so that no colour stays behind.
-  if (cell === undefined) return h("td", { class: side === opponent && "own", key: `none ${nameOf(opponent)}` });
+  // The element may have had a colour before the last refresh.
+  if (cell === undefined) return h("td", { class: side === opponent && "own", style: { background: "" } });
   const pair =
     side === opponent ? `Newer against older in ${nameOf(side)}` : `${nameOf(side)} against ${nameOf(opponent)}`;
   const lines = [
