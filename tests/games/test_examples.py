@@ -28,6 +28,11 @@ def need_stockfish():
     need_module("chess")
 
 
+def need_ppo():
+    for name in ("sb3_contrib", "pettingzoo", "pygame"):
+        need_module(name)
+
+
 def output_of(name, *arguments):
     environment = {"PATH": search_path(), "PYTHONDONTWRITEBYTECODE": "1"}
     return subprocess.check_output(["python3", *arguments], cwd=EXAMPLES / name, env=environment, text=True)
@@ -39,7 +44,7 @@ def results(name, num_games, **params):
     return {step.name: step.result for step in report.steps}
 
 
-@pytest.mark.parametrize("name", ["alphazero", "discs", "katago", "uci"])
+@pytest.mark.parametrize("name", ["alphazero", "circle", "discs", "katago", "ppo", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
@@ -56,6 +61,25 @@ def test_alphazero_passes_the_game_check():
         found["train from a model"]["samples"] == found["train"]["samples"] + found["train from a model"]["positions"]
     )
     assert found["match against rollouts"]["games"] == 3
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_ppo_passes_the_game_check():
+    need_ppo()
+    found = results("ppo", 4, steps=1)
+    assert found["train from a model"]["stats"]["approx_kl"] > 0 and found["match against random"]["games"] == 4
+
+
+@pytest.mark.long
+def test_the_ppo_environment_rewards_the_player_in_either_seat():
+    need_ppo()
+    code = """
+import json, connect_four
+left, right = (lambda *_: 0), (lambda *_: 6)
+print(json.dumps([connect_four.play(left, right, seat) for seat in (0, 1)]))
+"""
+    assert json.loads(output_of("ppo", "-c", code).splitlines()[-1]) == [[1, [0, 6] * 3 + [0]], [-1, [6, 0] * 3 + [6]]]
 
 
 @pytest.mark.timeout(600)

@@ -1,0 +1,51 @@
+"""Runs an example game on one voter and one worker, for the benchmarks that look at what it learns."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from bench.cluster import plan_nodes, run_command
+from ringraft.client import Client, Loops
+
+EXAMPLES: Final = Path(__file__).parents[1] / "examples"
+LOOP_S_MAX: Final = 3600
+
+
+@contextlib.contextmanager
+def data_directory(kept: Path | None) -> Iterator[Path]:
+    """Create ``kept``, or else a temporary directory. Raises SystemExit if ``kept`` exists."""
+    if kept is None:
+        with tempfile.TemporaryDirectory(prefix="ringraft-bench-") as temporary:
+            yield Path(temporary)
+        return
+    if kept.exists():
+        raise SystemExit(f"--keep {kept} exists; name a new directory")
+    kept.mkdir(parents=True)
+    yield kept.absolute()
+
+
+@contextlib.asynccontextmanager
+async def cluster_with(example: str, directory: Path, slots: int) -> AsyncIterator[Client]:
+    secret = directory / "secret"
+    secret.touch(0o600)
+    secret.write_text(token := secrets.token_hex(24))
+    cluster = plan_nodes(directory, 1, 1, secret, {"worker.slots": str(slots), "worker.allow_code": "true"})
+    async with cluster.running(), Client(cluster.urls, token=token, timeout_s=120) as client:
+        target = ("--addr", ",".join(cluster.urls), "--token-file", str(secret))
+        await run_command("game", "add", str(EXAMPLES / example), *target)
+        yield client
+
+
+async def train(client: Client, game: str, **settings: Any) -> str:
+    """Run a loop to its end, and return the name of its run. Raises SystemExit if it fails."""
+    loops = Loops(client)
+    started = await loops.start(settings, board_type=game)
+    status = await loops.wait(started["id"], wait_s=LOOP_S_MAX)
+    if status["state"] != "done":
+        raise SystemExit(f"the loop is {status['state']}: {status.get('why') or status['error']}")
+    return str(status["config"])

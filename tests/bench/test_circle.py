@@ -1,0 +1,67 @@
+"""Rock, paper, scissors through real loops: plain self-play goes round, and the league does not."""
+
+import hashlib
+import runpy
+
+import pytest
+
+from bench import circle
+from bench.example import EXAMPLES
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import control, ok
+from tests.api.training.test_games import upload
+
+PROGRAM = runpy.run_path(str(EXAMPLES / "circle" / "circle.py"))
+STAGES = {"selfplay": PROGRAM["selfplay"], "training": PROGRAM["train"], "evaluation": PROGRAM["match"]}
+PLAIN_MIN, LEAGUE_MAX = 0.5, 0.25
+"""The bounds of the exploitability."""
+
+
+def test_turns_are_counted_with_their_direction():
+    strategies = [{throw: float(throw == own) for throw in circle.THROWS} for own in (*2 * circle.THROWS, "rock")]
+    assert (circle.count_turns(strategies), circle.count_turns(strategies[::-1])) == pytest.approx((2, -2))
+
+
+def run_item(item, directory):
+    """Do what a worker does, in this process. Files are named by their hashes, and a model's games are listed."""
+    config = item["config"]
+    players = {name: config.get(name) or "" for name in ("model", "candidate", "opponent")}
+    paths = {name: str(directory / agent) if len(agent) == 64 else agent for name, agent in players.items()}
+    listed = directory / f"games-of-{players['model']}"
+    line = config | paths | {"out": directory, "files_list": listed, "params": {"step": 0.5}}
+    result = STAGES[item["work_type"]](line)
+    if item["work_type"] == "evaluation":
+        return result
+    made = directory / ("model.json" if item["work_type"] == "training" else "games.json")
+    stored = made.rename(directory / hashlib.sha256(made.read_bytes()).hexdigest())
+    if item["work_type"] == "training":
+        return result | {"model": stored.name}
+    with listed.open("a") as file:
+        print(stored, file=file)
+    return {"games": config["num_games"], "sha256": stored.name}
+
+
+async def test_a_default_league_brings_a_gradient_trainer_near_the_equilibrium(tmp_path):
+    async with one_node() as node, ApiClient(node) as api:
+        text = (EXAMPLES / "circle" / "game.yaml").read_text()
+        await ok(api.post("/games", await upload(node, tmp_path, text=text)))
+        await ok(api.post("/loop/start", {"board_type": "circle", "seed": 1}))
+        measured = []
+        while len(measured) < 80:
+            await control(node)
+            item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": list(STAGES)})))["work"]
+            result = run_item(item, tmp_path)
+            lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+            await ok(api.post("/work/complete", lease | {"result": result}))
+            if item["work_type"] == "training":
+                measured.append(result["stats"]["exploitability"])
+    assert sum(measured[40:]) / 40 < LEAGUE_MAX
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+async def test_the_league_ends_the_circle_of_plain_self_play_and_the_matrix_shows_both(tmp_path):
+    plain, league = await circle.measure(tmp_path, [1])
+    assert plain.exploitability > PLAIN_MIN and plain.turns >= 1
+    assert league.exploitability < LEAGUE_MAX
+    assert plain.worst < league.worst and plain.clear_losses > league.clear_losses
