@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from ringraft.responses.play import GamesLag
 from ringraft.responses.training import Branches, Generation, GenerationRange
-from ringraft.state.records import GenerationRecord
+from ringraft.state.records import GenerationRecord, Lag
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import fixed_window
-from ringraft.state.training.records import Lag
 from ringraft.state.view import rfc3339, window_view
 
 MEAN_DIGITS = 2

@@ -20,7 +20,8 @@ from tests.wording import Naming
 
 GAME = """
 name: toy
-train: {command: [learn, "{%s}"]}
+params: {rate: 1}
+train: {command: [learn, "{params.rate}", "{%s}"]}
 match: {command: [match, "{candidate}", "{opponent}"]}
 """
 SIZES = {"num_games": 8, "judge_games": 2, "rating_share": 0.5}
@@ -38,9 +39,9 @@ class Learner(Run):
             report["result"]["stats"] = self.stats
         return report
 
-    async def register(self, version):
+    async def register(self, version, **fields):
         offer = {"roles": ["worker"], "games": {"training": ["hex8"]}, "allow_code": True}
-        await self.post("/nodes/register", node_id="w1", incarnation=1, version=version, **offer)
+        await self.post("/nodes/register", node_id="w1", incarnation=1, version=version, **offer, **fields)
 
     async def begin(self, kind, **fields):
         return await self.post("/loop/start", **TOY, **SIZES | KINDS[kind] | fields)
@@ -85,6 +86,24 @@ async def test_a_rejected_model_is_trained_again_from_the_best_and_a_rollback_an
     await run.post("/loop/cancel", id=loop)
     await run.begin(kind, name="fork", **{"from": "toy@2"})
     assert (await run.until_after(3, "training"))["config"]["model"] == run.model(2)
+
+
+@both_kinds
+@pytest.mark.parametrize("run", ["model", "state"], indirect=True)
+async def test_a_recovery_takes_a_change_back_and_a_budget_pauses_the_loop(run, kind):
+    await run.register("0.6.0", cost_per_hour=3600)
+    loop = (await run.begin(kind, gate=False, budget=100))["id"]
+    training = await run.until_after(1, "training")
+    await run.post("/loop/set", id=loop, params={"rate": 9})
+    await run.post("/work/complete", **await run.report(training))
+    assert (await run.until_after(3, "training"))["config"]["params"] == {"rate": 9}
+    assert (await run.post("/loop/recover", id=loop, to=2))["restored"] == Naming("rate")
+    training = await run.until_after(3, "training")
+    assert training["config"]["model"] == run.model(2) and not training["config"].get("params")
+    await run.post("/loop/set", id=loop, budget=0.001)
+    await run.post("/work/complete", **await run.report(training))
+    assert await run.claim() is None
+    assert (await run.get(f"/loop/status?id={loop}"))["why"] == Naming("budget")
 
 
 async def test_a_worker_gives_a_loops_training_no_games_and_a_single_training_those_that_exist(run):
@@ -133,7 +152,7 @@ async def test_the_statistics_of_each_training_are_kept_with_numbers_that_explod
     for path, rows in ((f"/training/progress?config={KEY}", "models"), (f"/models/{KEY}/details", "items")):
         assert [row["train_stats"] for row in (await run.get(path))[rows]] == reported
     details = (await run.get(f"/models/{KEY}/details"))["items"]
-    assert details[0]["settings"] == SIZES
+    assert details[0]["settings"] == SIZES | {"params.rate": 1}
     with click.Context(click.Command("list")):
         print_generations_csv(details)
     exported = csv.DictReader(io.StringIO(capsys.readouterr().out))
