@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal, TypedDict
 
 
-class LeagueMember(TypedDict):
+class LeagueRow(TypedDict):
     kind: Literal["best", "earlier", "agent", "model", "run"]
     """The loop's best model, one of its ancestors, or what the setting ``league`` names."""
     agent: str | None

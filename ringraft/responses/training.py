@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from ringraft.responses.league import LeagueMember
+from ringraft.responses.league import LeagueRow
 from ringraft.responses.parts import Json, Time, Traffic
 from ringraft.responses.play import GamesLag
 from ringraft.responses.ratings import Interval
@@ -533,7 +533,7 @@ class LoopRow(PlanRow, LoopFigures, LoopUsage):
 class Loop(Plan, LoopReport, LoopUsage):
     abandoned: NotRequired[list[GenerationRange]]
     """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
-    league: NotRequired[list[LeagueMember] | None]
+    league: NotRequired[list[LeagueRow] | None]
     """The pool from which its items get ``{opponent}``, the best model first. Null if they get none."""
     threshold: float
     """The ``scaled_score`` that passes the gate, where 0.5 is even. An entry's ``score`` is its points per game."""

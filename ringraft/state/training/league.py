@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ringraft.state.training import generations
 from ringraft.state.training.match_counts import COUNTS, SHARERS, read_shared
-from ringraft.state.training.records import League, Member, MemberKind, Rivalry, Score, TrainingTables
+from ringraft.state.training.records import League, LeagueMember, MemberKind, Rivalry, Score, TrainingTables
 
 LEAGUES_SINCE: Final = 10
 OPPONENT_CHARS_MAX: Final = 80
@@ -54,13 +54,13 @@ def with_opponent(
     return dict(config) if opponent is None else {**config, "opponent": opponent}
 
 
-def _is_abandoned(tables: TrainingTables, key: str, member: Member) -> bool:
+def _is_abandoned(tables: TrainingTables, key: str, member: LeagueMember) -> bool:
     """A claim may come between a rollback and the controller's next pool."""
     is_own = member.kind is MemberKind.EARLIER and member.run == key
     return is_own and generations.is_abandoned(tables, key, member.generation)
 
 
-def rival_name(member: Member) -> str:
+def rival_name(member: LeagueMember) -> str:
     """Return the name of a member's scores. A run's outlast its models, which may change faster than matches end."""
     return member.run if member.kind is MemberKind.RUN else member.agent
 

@@ -369,7 +369,7 @@ class MemberKind(StrEnum):
 
 
 @record
-class Member:
+class LeagueMember:
     """One of the opponents that a loop's items can get."""
 
     kind: MemberKind
@@ -387,7 +387,7 @@ class League:
 
     work_types: tuple[str, ...]
     """The items of these types get an opponent."""
-    members: tuple[Member, ...]
+    members: tuple[LeagueMember, ...]
     """The best model is the first."""
     basis: tuple[int, int] = (0, 0)
     """The run's revision and its number of former best models. The earlier members stay until either changes."""

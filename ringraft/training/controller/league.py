@@ -18,7 +18,7 @@ from typing import Any, Final
 from ringraft.games.description import players_of
 from ringraft.state.commands import SetLeague, StartLoop
 from ringraft.state.payloads import sha256_of, unpacked_map
-from ringraft.state.records import ConfigRecord, GenerationRecord, League, LoopRecord, Member, MemberKind
+from ringraft.state.records import ConfigRecord, GenerationRecord, League, LeagueMember, LoopRecord, MemberKind
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
@@ -75,7 +75,9 @@ def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None 
     if progress is None:
         progress = _progress_of(tables, loop)
     model = sha256_of(progress.get("best")) or b""
-    best = Member(MemberKind.BEST, model.hex(), run=loop.key, generation=generations.number_of(tables, loop.key, model))
+    best = LeagueMember(
+        MemberKind.BEST, model.hex(), run=loop.key, generation=generations.number_of(tables, loop.key, model)
+    )
     basis = (loops.revision_of(tables, loop.key, loop), len(_config_of(tables, loop.key).former))
     known = tables.leagues.get(loop.loop_id)
     if known is not None and known.league.basis == basis and known.league.members[0].agent == best.agent:
@@ -146,7 +148,7 @@ def _promoted_in(progress: Mapping[str, Any]) -> set[bytes | None]:
     return {sha256_of(entry.get("model")) for entry in entries if entry.get("promoted")}
 
 
-def _earlier_members(tables: Tables, best: Member, promoted: set[bytes | None], size: int) -> list[Member]:
+def _earlier_members(tables: Tables, best: LeagueMember, promoted: set[bytes | None], size: int) -> list[LeagueMember]:
     """Choose among the best model's ancestors that have been the best, and whose files are therefore kept.
 
     Each has a fixed rank by its number. So a promotion replaces at most one member, and ever more rarely.
@@ -166,7 +168,7 @@ def _earlier_members(tables: Tables, best: Member, promoted: set[bytes | None], 
     found.pop(sha256_of(best.agent) or b"", None)
     chosen = heapq.nsmallest(size, found.values(), key=lambda ancestor: spread(ancestor.number))
     return [
-        Member(MemberKind.EARLIER, ancestor.model.hex(), run=ancestor.key, generation=ancestor.number)
+        LeagueMember(MemberKind.EARLIER, ancestor.model.hex(), run=ancestor.key, generation=ancestor.number)
         for ancestor in sorted(chosen, key=lambda ancestor: -ancestor.number)
     ]
 
@@ -183,21 +185,23 @@ def _ancestors(tables: Tables, key: str, number: int) -> Iterator[GenerationReco
             return
 
 
-def _named_member(tables: Tables, loop: LoopRecord, name: str) -> Member | None:
+def _named_member(tables: Tables, loop: LoopRecord, name: str) -> LeagueMember | None:
     """``name`` is as ``api.training.league`` has resolved it. None for an agent that the game no longer has."""
     if (model := sha256_of(name)) is not None:
         number = generations.number_of(tables, loop.key, model)
-        return Member(MemberKind.MODEL, name, run=loop.key if number else "", generation=number)
+        return LeagueMember(MemberKind.MODEL, name, run=loop.key if number else "", generation=number)
     if name.partition(SEPARATOR)[0] == loop.class_key:
         model = _config_of(tables, name).model
-        return Member(MemberKind.RUN, model.hex(), run=name, generation=generations.number_of(tables, name, model))
+        return LeagueMember(
+            MemberKind.RUN, model.hex(), run=name, generation=generations.number_of(tables, name, model)
+        )
     game = game_of_variant(tables, loop.class_key)
-    return Member(MemberKind.AGENT, name) if game is None or name in game.agents else None
+    return LeagueMember(MemberKind.AGENT, name) if game is None or name in game.agents else None
 
 
 def _weighted(
-    tables: Tables, loop: LoopRecord, best: Member, members: Sequence[Member], share: float
-) -> tuple[Member, ...]:
+    tables: Tables, loop: LoopRecord, best: LeagueMember, members: Sequence[LeagueMember], share: float
+) -> tuple[LeagueMember, ...]:
     """Divide ``share`` among the members that can play. The best model comes first, and has the rest."""
     players = players_of(loop.class_key)
     priorities = []

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from ringraft.games.description import players_of
-from ringraft.responses.league import LeagueMember
-from ringraft.state.records import LoopRecord, Member, MemberKind, Score
+from ringraft.responses.league import LeagueRow
+from ringraft.state.records import LeagueMember, LoopRecord, MemberKind, Score
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.league import POINT, rival_name
@@ -16,7 +16,7 @@ from ringraft.training.ratings.statistics import between_two
 DIGITS: Final = 4
 
 
-def recent_scores(tables: Tables, loop: LoopRecord, member: Member) -> list[Score]:
+def recent_scores(tables: Tables, loop: LoopRecord, member: LeagueMember) -> list[Score]:
     """Return the newest scores of the loop's best models against a member, without those that a rollback has left."""
     record = tables.leagues.get(loop.loop_id)
     rivalries = () if record is None else record.rivalries
@@ -35,13 +35,13 @@ def score_among(total: Score, players: int, *, even_games: int = 0) -> float:
     return between_two(points / (total.games + even_games), players)
 
 
-def league_view(tables: Tables, loop: LoopRecord) -> list[LeagueMember] | None:
+def league_view(tables: Tables, loop: LoopRecord) -> list[LeagueRow] | None:
     """Return None if the loop's items get no opponent."""
     record = tables.leagues.get(loop.loop_id)
     if record is None:
         return None
     weights = sum(member.weight for member in record.league.members) or 1
-    rows: list[LeagueMember] = []
+    rows: list[LeagueRow] = []
     for member in record.league.members:
         total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member))
         rows.append(

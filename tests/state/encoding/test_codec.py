@@ -52,7 +52,7 @@ from ringraft.state.records import (
     Failures,
     KeyRecord,
     League,
-    Member,
+    LeagueMember,
     MemberKind,
     PoolOrder,
     Recovery,
@@ -253,7 +253,9 @@ EVERY_OP_SINCE_9 = (
     ops.MoveMachine("m1", "draining", "why", is_replaced=True),
 )
 """The commands that version 9 introduced or gave a new field."""
-LEAGUE = League(("selfplay",), (Member(MemberKind.BEST, "", "nim_2p", 0, 1), Member(MemberKind.AGENT, "random")))
+LEAGUE = League(
+    ("selfplay",), (LeagueMember(MemberKind.BEST, "", "nim_2p", 0, 1), LeagueMember(MemberKind.AGENT, "random"))
+)
 EVERY_OP_SINCE_10 = (
     ops.SetLeague("loop-1", 4, LEAGUE),
     ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", boards=("hex7", "square8")),
