@@ -33,6 +33,8 @@ _IGNORED_LINE: Final = re.compile(r"%(?<![^\n]%)[^\n]*")
 """A line that starts with ``%``. The pattern starts with that character, because the search is then much faster."""
 _VARIATION: Final = re.compile(r"\([^()]*\)")
 VARIATION_DEPTH_MAX: Final = 100
+SIMPLE_CHARS_MAX: Final = 1 << 15
+"""How far the end of a usual game is looked for. In a file with indented tags, no search finds one."""
 _NOT_UTF8: Final = re.compile("[\udc80-\udcff]+")
 
 
@@ -164,20 +166,32 @@ class _Reader:
 
     def read_movetext(self) -> list[str]:
         """Return the words up to the next tag, without comments and variations. Raises PgnError."""
+        main_line = self._read_simple_movetext()
+        if main_line is None:
+            main_line = self._read_any_movetext()
+        for _ in range(VARIATION_DEPTH_MAX if "(" in main_line else 0):
+            main_line, removed = _VARIATION.subn(" ", main_line)
+            if not removed:
+                break
+        return main_line.partition("(")[0].split()
+
+    def _read_simple_movetext(self) -> str | None:
+        """A fast path for the usual game, whose moves end where a line starts with a bracket. None for any other."""
+        end = self._text.find("\n[", self._position, self._position + SIMPLE_CHARS_MAX) + 1
+        moves = _BRACE_COMMENT.sub(" ", self._text[self._position : end])
+        if not end or any(sign in moves for sign in "[{;"):
+            return None
+        self._position = end
+        return moves
+
+    def _read_any_movetext(self) -> str:
         start = self._position
         while True:
             plain = _MOVETEXT.match(self._text, self._position)
             assert plain is not None
             end = self._position = plain.end()
             if not self._text.startswith("{", end) or not self._skip_comment():
-                break
-        main_line = self._text[start:end]
-        main_line = (_COMMENT if ";" in main_line else _BRACE_COMMENT).sub(" ", main_line)
-        for _ in range(VARIATION_DEPTH_MAX if "(" in main_line else 0):
-            main_line, removed = _VARIATION.subn(" ", main_line)
-            if not removed:
-                break
-        return main_line.partition("(")[0].split()
+                return _COMMENT.sub(" ", self._text[start:end])
 
     def _skip_comment(self) -> bool:
         """Skip a comment that has an opening brace in it. Return False if the text ends first. Raises PgnError."""

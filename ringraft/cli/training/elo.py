@@ -31,7 +31,7 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import experiments, matrix, result_exclusions, result_export, result_import
+from ringraft.cli.training import experiments, matrix, result_commands, result_exclusions
 from ringraft.cli.training.agents import BOUNDS, agent_text, short_agent
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
@@ -63,8 +63,8 @@ def elo() -> None:
 elo.add_command(experiments.compare)
 elo.add_command(experiments.match)
 elo.add_command(matrix.matrix)
-elo.add_command(result_import.import_file)
-elo.add_command(result_export.export)
+elo.add_command(result_commands.import_)
+elo.add_command(result_commands.export)
 elo.add_command(result_exclusions.exclude)
 elo.add_command(result_exclusions.include)
 elo.add_command(result_exclusions.exclusions)

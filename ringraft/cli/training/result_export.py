@@ -8,14 +8,9 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from ringraft.base import pgn
-from ringraft.base.run_name import RunName
-from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, plural, render, wants_csv, wants_document
-from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.result_files import AGENT_TAGS, COUNT_OF_RESULT, KEY_TAG
 from ringraft.client.ratings import Ratings
@@ -88,26 +83,14 @@ def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
             sys.stdout.writelines(pgn_games(result, labels))
 
 
-@click.command()
-@run_argument()
-@cluster_command
-async def export(target: Target, run: RunName) -> None:
-    """Print a game's rated results as PGN, or as CSV.
-
-    Ordo and "elo import" read the PGN. With -o csv, each result is a row of numbers. Gate games and excluded results
-    are left out. GAME:NAME prints only the results of that run's models.
-
-    \b
-    Examples:
-      ringraft elo export hex8 > hex8.pgn
-    """
-    ratings = Ratings(target.client)
-    results = [result for result in reversed(await ratings.results(run.run)) if _counts(result)]
+async def export_results(ratings: Ratings, run: str) -> None:
+    """Print a run's results in the chosen format. Raises CommandFailed, ClientError."""
+    results = [result for result in reversed(await ratings.results(run)) if _counts(result)]
     if wants_document():
         render({"items": results})
         return
     if not results:
-        raise CommandFailed(ExitCode.ERROR, f"{run.run} has no rated results; `ringraft elo history` lists all results")
+        raise CommandFailed(ExitCode.ERROR, f"{run} has no rated results; `ringraft elo history` lists all results")
     _print(results, labels_of(await ratings.all(results[0]["config"])))
     games = sum(1 if result["points"] else sum(result[name] or 0 for name in COUNTS) for result in results)
     echo_err(f"exported {plural(games, 'game')} of {results[0]['config']}")

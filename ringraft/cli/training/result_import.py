@@ -14,16 +14,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-import click
-
 from ringraft.base.rows import RowsError
-from ringraft.base.run_name import RunName
-from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, plural, print_ids, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import DRY_RUN
-from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.training import result_files
 from ringraft.cli.training.result_files import Entry, Evidence, ResultFile
 from ringraft.client import ApiError
@@ -219,24 +213,8 @@ def _summary(done: dict[str, Any]) -> str:
     return text
 
 
-@click.command("import")
-@run_argument()
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
-@click.option("--id", "scope", default="", metavar="NAME", help="Tell these games from equal ones in other files.")
-@click.option("--again", "is_again", is_flag=True, help="Also import the games whose earlier import is excluded.")
-@DRY_RUN
-@cluster_command
-async def import_file(target: Target, run: RunName, file: str, scope: str, is_again: bool, dry_run: bool) -> None:
-    """Import results from a PGN or CSV file.
-
-    Prints the import's id. Games that the cluster has already count once, so repeat the command after an interruption
-    or when the file has grown. A CSV file has the columns white, black and result, or candidate, opponent, wins, draws
-    and losses. FILE may be - for standard input.
-
-    \b
-    Examples:
-      ringraft elo import chess games.pgn
-    """
+async def import_file(ratings: Ratings, game: str, file: str, scope: str, *, is_again: bool, is_dry: bool) -> None:
+    """Import a file, and print what came of it. Raises CommandFailed, ClientError."""
     try:
         results = await asyncio.to_thread(result_files.read, file)
     except RowsError as error:
@@ -245,7 +223,7 @@ async def import_file(target: Target, run: RunName, file: str, scope: str, is_ag
         warn(_skipped_texts(results))
         raise CommandFailed(ExitCode.ERROR, f"{results.name} has no finished games between two players")
     with count_bar(results.name) as progress:
-        sender = Sender(Ratings(target.client), run.run, results, scope, progress)
-        done = await _import(sender, is_again=is_again, is_dry=dry_run)
+        sender = Sender(ratings, game, results, scope, progress)
+        done = await _import(sender, is_again=is_again, is_dry=is_dry)
     warn(done["warnings"])
     render(done, lambda _: print_ids(filter(None, [done["id"]])), _summary(done))

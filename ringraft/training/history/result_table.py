@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
@@ -174,30 +174,34 @@ class _Writer:
     def add(self, result: GameResult) -> bool:
         """Return whether the table has changed."""
         connection, bucket = self._connection, result.bucket
-        sql = "SELECT id FROM game_result WHERE bucket = ? AND key = ?"
-        if (row := connection.execute(sql, (bucket, result.key)).fetchone()) is not None:
+        if not self._insert(result, bucket, "IGNORE"):
             known = find(connection, result.key)
             assert known is not None
             if known == result or known.precedence <= result.precedence:
                 return False
             self._replaced[known.config] += 1
             self._count(known, bucket, -1)
-            connection.execute("DELETE FROM game_detail WHERE result = ?", row)
+            sql = "DELETE FROM game_detail WHERE result = (SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
+            connection.execute(sql, (bucket, result.key))
+            self._insert(result, bucket, "REPLACE")
+        if result.shared or result.void:
+            detail = " ".join(map(str, result.shared)) or None, result.void
+            connection.execute("INSERT OR REPLACE INTO game_detail VALUES (last_insert_rowid(), ?, ?)", detail)
         self._rated[result.config] += result.is_rated or result.is_control
+        self._count(result, bucket, 1)
+        return True
+
+    def _insert(self, result: GameResult, bucket: int, on_conflict: Literal["IGNORE", "REPLACE"]) -> bool:
         variant = self._variant_number(result.config)
         pairing = self._pairing_number(result.config, result.agents, result.source, result.is_gate, result.is_rated)
         work_id = None if result.work_id == result.key.partition("@")[0] else result.work_id
         points = None if result.points is None else json.dumps(result.points, separators=(",", ":"))
-        connection.execute(
-            "INSERT OR REPLACE INTO game_result VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        cursor = self._connection.execute(
+            f"INSERT OR {on_conflict} INTO game_result VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (bucket, result.key, variant, pairing, result.at_wall_ms, work_id, result.node,
              *(result.counts or (None, None, None)), result.distinct, points),
         )  # fmt: skip
-        if result.shared or result.void:
-            detail = " ".join(map(str, result.shared)) or None, result.void
-            connection.execute("INSERT OR REPLACE INTO game_detail VALUES (last_insert_rowid(), ?, ?)", detail)
-        self._count(result, bucket, 1)
-        return True
+        return cursor.rowcount > 0
 
     def _count(self, result: GameResult, bucket: int, sign: int) -> None:
         digest, nodes_digest = _hashes(result)
