@@ -67,7 +67,7 @@ class BareMember:
         }
         self.incarnation = options.incarnation
         first = next(iter(options.voters.items()), (None, ""))
-        status = SimpleNamespace(status=lambda: SimpleNamespace(applied_index=0))
+        consensus = SimpleNamespace(applied_index=0)
         at = MembershipContext(
             settings=load_settings(values, env={}),
             own=Report(
@@ -89,7 +89,7 @@ class BareMember:
             raise_incarnation=self._raise,
             learn_cluster=self._ignore,
             learn_mode=self._learn_mode,
-            consensus=cast(Consensus, status) if options.voters else None,
+            consensus=cast(Consensus, consensus) if options.voters else None,
         )
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=sys.exit)
