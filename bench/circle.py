@@ -1,6 +1,6 @@
 """Trains examples/circle by plain self-play and against its league, in real loops with the same seed.
 
-    python -m bench.circle              seeds 1 to 5
+    python -m bench.circle              with seed 1, in about three minutes of CPU time
     python -m bench.circle --keep DIR   keeps the nodes' data, so that the dashboard can show both matrices
 
 ``exploitability`` is what the best reply wins in a game, from 0 to 1, as a mean over the second half of the models.
@@ -72,7 +72,7 @@ async def measure(directory: Path, seeds: Sequence[int]) -> list[Outcome]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3, 4, 5])
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--keep", type=Path, metavar="DIR")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()

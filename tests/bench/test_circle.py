@@ -1,4 +1,4 @@
-"""Rock, paper, scissors through real loops: plain self-play goes round, and the league does not."""
+"""Rock, paper, scissors through real loops: plain self-play goes round, and a league stays near the equilibrium."""
 
 import hashlib
 import runpy
@@ -10,6 +10,7 @@ from bench.example import EXAMPLES
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, ok
 from tests.api.training.test_games import upload
+from tests.breadth import sampled
 
 PROGRAM = runpy.run_path(str(EXAMPLES / "circle" / "circle.py"))
 STAGES = {"selfplay": PROGRAM["selfplay"], "training": PROGRAM["train"], "evaluation": PROGRAM["match"]}
@@ -41,11 +42,12 @@ def run_item(item, directory):
     return {"games": config["num_games"], "sha256": stored.name}
 
 
-async def test_a_default_league_brings_a_gradient_trainer_near_the_equilibrium(tmp_path):
+@pytest.mark.parametrize("seed", sampled(range(1, 6), usual=[1]))
+async def test_a_default_league_brings_a_gradient_trainer_near_the_equilibrium(tmp_path, seed):
     async with one_node() as node, ApiClient(node) as api:
         text = (EXAMPLES / "circle" / "game.yaml").read_text()
         await ok(api.post("/games", await upload(node, tmp_path, text=text)))
-        await ok(api.post("/loop/start", {"board_type": "circle", "seed": 1}))
+        await ok(api.post("/loop/start", {"board_type": "circle", "seed": seed}))
         measured = []
         while len(measured) < 80:
             await control(node)
@@ -64,4 +66,4 @@ async def test_the_league_ends_the_circle_of_plain_self_play_and_the_matrix_show
     plain, league = await circle.measure(tmp_path, [1])
     assert plain.exploitability > PLAIN_MIN and plain.turns >= 1
     assert league.exploitability < LEAGUE_MAX
-    assert plain.worst < league.worst and plain.clear_losses > league.clear_losses
+    assert plain.clear_losses > 2 * league.clear_losses
