@@ -131,7 +131,7 @@ function legend() {
 /** @param {Matrix} matrix */
 function explanation({ num_players: players, generations_per_side: width, abandoned }) {
   return [
-    "The row's score against the column, and the number of games. A bold score is more than luck.",
+    "The row's score against the column, and the number of games. In bold, the 95% interval excludes 50%.",
     "A row that loses to an older column shows a circle or a decline.",
     players > 2 && `The row has one of ${count(players)} seats, and scores are converted so that 50% is even.`,
     width > 1 && "On the diagonal, a group's newer models play its older ones. Click a group to open it.",
