@@ -4,8 +4,8 @@
     python -m bench.ppo --keep DIR   keeps the nodes' data, so that the dashboard can show the run
 
 The ``python3`` on PATH must have the example's packages. Afterwards the example's match program plays the first and the
-last model against ``random``, and against each other. ``z`` is the difference from ringraft's figure, in standard
-errors of the two together.
+last model against ``random``, and the last against the first, the middle one and its parent. ``z`` is the difference
+from ringraft's figure, in standard errors of the two together.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ async def measure(directory: Path, options: argparse.Namespace) -> tuple[float, 
     async with cluster_with("ppo", directory, slots=1) as client:
         began_s = time.monotonic()
         run = await train(client, "connect4-ppo", generations=options.generations, seed=options.seed)
-        return time.monotonic() - began_s, await compare(client, run, directory, options.games, play_outside)
+        loop_s = time.monotonic() - began_s
+        older = sorted({1, options.generations // 2, options.generations - 1})
+        return loop_s, await compare(client, run, directory, options.games, play_outside, older)
 
 
 def main() -> None:

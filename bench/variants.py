@@ -19,7 +19,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -104,25 +104,32 @@ async def train(cluster: Nodes, client: Client, generations: int) -> list[RunSum
 
 
 async def compare(
-    client: Client, variant: str, directory: Path, games: int, play: Callable[..., Estimate] = play_outside
+    client: Client,
+    variant: str,
+    directory: Path,
+    games: int,
+    play: Callable[..., Estimate] = play_outside,
+    older: Sequence[int] = (1,),
 ) -> list[Comparison]:
+    """Compare the first model with the anchor, and the best one with the anchor and the ``older`` generations."""
     progress = await client.get("/training/progress", params={"config": variant})
-    first = progress["models"][0]
-    [best] = [model for model in progress["models"] if model["model"] == progress["best"]]
-    for model in (first, best):
+    models = {model["generation"]: model for model in progress["models"]}
+    [best] = [number for number, model in models.items() if model["model"] == progress["best"]]
+    files = {number: str(directory / models[number]["model"]) for number in (1, best, *older)}
+    for number, file in files.items():
         content = bytearray()
-        await client.download(f"/data/file/{model['model']}", content.extend)
-        (directory / model["model"]).write_bytes(content)
-    first_file, best_file = str(directory / first["model"]), str(directory / best["model"])
-    pairs = [(f"1 over {ANCHOR}", first_file, ANCHOR, Estimate(first["elo"] - ANCHOR_ELO, first["error"]))]
-    if best is not first:
-        number = best["generation"]
-        names = {"first": f"{variant}@1", "second": f"{variant}@{number}"}
-        gain: Interval = (await client.get("/training/difference", params=names))["difference"]
-        pairs += [
-            (f"{number} over {ANCHOR}", best_file, ANCHOR, Estimate(best["elo"] - ANCHOR_ELO, best["error"])),
-            (f"{number} over 1", best_file, first_file, Estimate(gain["value"], (gain["high"] - gain["low"]) / 2)),
-        ]
+        await client.download(f"/data/file/{models[number]['model']}", content.extend)
+        await asyncio.to_thread(Path(file).write_bytes, content)
+    pairs = []
+    for number in sorted({1, best}):
+        rating = Estimate(models[number]["elo"] - ANCHOR_ELO, models[number]["error"])
+        pairs.append((f"{number} over {ANCHOR}", files[number], ANCHOR, rating))
+    for number in older:
+        if number != best:
+            names = {"first": f"{variant}@{number}", "second": f"{variant}@{best}"}
+            gain: Interval = (await client.get("/training/difference", params=names))["difference"]
+            lead = Estimate(gain["value"], (gain["high"] - gain["low"]) / 2)
+            pairs.append((f"{best} over {number}", files[best], files[number], lead))
     comparisons = []
     for seed, (pair, candidate, opponent, inside) in enumerate(pairs):
         outside = await asyncio.to_thread(play, variant, candidate, opponent, games, seed)
