@@ -23,6 +23,11 @@ CONFIG = """
 include-name = ["POST /admin/distrust", "POST /admin/tokens/revoke"]
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 
+# No pattern can say that a player's name is printable and normalized, or how many seats a result's game has.
+[[operations]]
+include-name = ["POST /elo/result", "POST /elo/import", "POST /elo/name"]
+checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
+
 # The longest name of a metric does not fit the 8,190 bytes of a request line.
 [[operations]]
 include-name = "GET /work/item/{id}/metrics"

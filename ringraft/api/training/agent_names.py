@@ -37,8 +37,8 @@ STEM_CHARS_MAX: Final = player_name.CHARS_MAX - len("-@100000") - HASH_DIGITS
 BODY: Final = Object(
     {
         "config": Field(String(256, 1), "A game or a variant.", required=True),
-        "agent": Field(AGENT, "A model, which may be followed by `@SIMULATIONS`.", required=True, refers=True),
-        "name": Field(Nullable(PLAYER), "Its new name. Null removes the name.", required=True, refers=True),
+        "agent": Field(AGENT, "A model, which may be followed by `@SIMULATIONS`.", required=True),
+        "name": Field(Nullable(PLAYER), "Its new name. Null removes the name.", required=True),
     }
 )
 VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False, Checker(BODY))

@@ -54,7 +54,7 @@ BODY: Final = Object(
             "The `work_id` of the new results, by which `/elo/exclude` selects them.",
             required=True,
         ),
-        "results": Field(Array(RESULT, imports.BATCH_MAX, 1), "As for `/elo/result`.", required=True, refers=True),
+        "results": Field(Array(RESULT, imports.BATCH_MAX, 1), "As for `/elo/result`.", required=True),
         "names": Field(Map(elo.PLAYER, PLAYERS_MAX * imports.BATCH_MAX), "Names for those models that have none."),
         "again": Field(
             String(16, 1, "^[0-9a-z]+$", "lower-case letters or digits"),
