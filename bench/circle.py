@@ -51,7 +51,7 @@ async def run_loop(client: Client, method: str, seed: int) -> Outcome:
     run = await train(client, "circle", name=f"{method}-{seed}", seed=seed, **METHODS[method])
     models = (await Ratings(client).progress(run))["models"]
     half = len(models) // 2
-    stats = [model["train_stats"] for model in models[half:]]
+    stats = [{name: float(value) for name, value in model["train_stats"].items()} for model in models[half:]]
     matrix = await Ratings(client).matrix(run, size=len(models) // 5)
     rows = [row for row, side in enumerate(matrix["sides"]) if (side["first"] or 0) > half]
     cells = [cell for cell in matrix["cells"] if cell["row"] in rows and cell["column"] < cell["row"]]
