@@ -525,9 +525,9 @@ def _board_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     stages = {name: _map_at(game, name) for name in LEAGUE_STAGES}
     for name, stage in stages.items():
-        if "opponent" in stage and not (stage["opponent"] is True and stage.get("warm") is True):
-            yield f"{name}.opponent", "is only for 'warm: true', and only as true; else write {opponent} in the command"
-    if not any("opponent" in stage or _names_opponent(stage) for stage in stages.values()):
+        if "opponent" in stage and stage.get("warm") is not True:
+            yield f"{name}.opponent", "is only for a warm stage; any other gets one if its command has {opponent}"
+    if not any(stage.get("opponent") or _names_opponent(stage) for stage in stages.values()):
         for name in LoopSettings.of(_map_at(game, "loop")).league_names:
             yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
 

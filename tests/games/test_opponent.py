@@ -22,7 +22,7 @@ def parse(**fields):
     ("fields", "stages", "is_new"),
     [
         ({"selfplay": PLAY}, ("selfplay",), True),
-        ({"selfplay": WARM, "train": WARM | {"opponent": True}}, ("train",), True),
+        ({"selfplay": WARM | {"opponent": False}, "train": WARM | {"opponent": True}}, ("train",), True),
         ({"selfplay": WARM, "train": WARM, "match": PLAY, "loop": {"budget": 5}}, (), False),
     ],
 )
