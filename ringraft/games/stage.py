@@ -180,6 +180,8 @@ class _Item:
 
     def file(self, sha256: str) -> str:
         """The path of a model's file or directory. Raises FileMissing, ArgumentError."""
+        if known := self.inputs.get(sha256.lower()):
+            return str(known[0])  # Opening it again between two games would count as the command's reading.
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
         paths = [path]  # The command may also open this one, which ``RINGRAFT_INPUT_MODEL`` names.
