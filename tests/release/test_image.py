@@ -44,18 +44,18 @@ def make_vast(tmp_path, name="main"):
 
 def test_the_environment_of_vasts_image_is_activated_once(system, tmp_path):
     main = make_vast(tmp_path)
-    assert image.activate(tmp_path) == str(main / "bin/python3")
+    assert image.activate(tmp_path, os.environ) == str(main / "bin/python3")
     assert prefix_of_python3() == main and os.environ["CONDA_PREFIX"] == str(main)
-    assert image.activate(tmp_path) is None
+    assert image.activate(tmp_path, os.environ) is None
 
 
 def test_an_active_environment_and_a_python3_with_pytorch_stay(system, tmp_path, monkeypatch):
     make_vast(tmp_path)
     monkeypatch.setenv("VIRTUAL_ENV", str(system))
-    assert image.activate(tmp_path) is None and prefix_of_python3() == system
+    assert image.activate(tmp_path, os.environ) is None and prefix_of_python3() == system
     monkeypatch.delenv("VIRTUAL_ENV")
     make_python(system, has_torch=True)
-    assert image.activate(tmp_path) is None and prefix_of_python3() == system
+    assert image.activate(tmp_path, os.environ) is None and prefix_of_python3() == system
 
 
 def test_on_runpod_python3_becomes_the_python_that_has_pytorch(system, tmp_path, monkeypatch):
@@ -65,8 +65,8 @@ def test_on_runpod_python3_becomes_the_python_that_has_pytorch(system, tmp_path,
     (system / "bin/python").unlink()
     (system / "bin/python").write_text(f'#!/bin/sh\nexec {meant}/bin/python "$@"')
     (system / "bin/python").chmod(0o755)
-    assert image.activate(tmp_path) is None and prefix_of_python3() == system
+    assert image.activate(tmp_path, os.environ) is None and prefix_of_python3() == system
     monkeypatch.setenv("RUNPOD_POD_ID", "pod")
-    assert image.activate(tmp_path) == str(tmp_path / "image-bin/python3")
+    assert image.activate(tmp_path, os.environ) == str(tmp_path / "image-bin/python3")
     assert prefix_of_python3() == meant
-    assert image.activate(tmp_path) is None
+    assert image.activate(tmp_path, os.environ) is None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+from collections.abc import MutableMapping
 from pathlib import Path
 
 from ringraft.fleet.onhost.prefix import Refused, run
@@ -19,20 +20,20 @@ CAN_RUN_WORKER = "import ssl, sys, zlib; sys.exit(sys.version_info < (3, 11))"
 CHECK_S = 60
 
 
-def activate(directory: Path) -> str | None:
+def activate(directory: Path, environment: MutableMapping[str, str]) -> str | None:
     """Make the image's Python the ``python3`` of this process's children, and return it if it can run a worker.
 
     An active environment is the user's choice, and so is a ``python3`` with PyTorch. ``directory`` may get a link.
     """
-    if os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX"):
+    if environment.get("VIRTUAL_ENV") or environment.get("CONDA_PREFIX"):
         return None
-    vast = VAST_ENVIRONMENTS / (os.environ.get("ACTIVE_VENV") or "main")
+    vast = VAST_ENVIRONMENTS / (environment.get("ACTIVE_VENV") or "main")
     is_vast = (vast / "conda-meta").is_dir()
-    runpod = shutil.which("python") if "RUNPOD_POD_ID" in os.environ else None
+    runpod = shutil.which("python") if "RUNPOD_POD_ID" in environment else None
     if not (is_vast or runpod) or _passes("python3", HAS_TORCH):
         return None
     if is_vast:
-        os.environ["CONDA_PREFIX"] = str(vast)
+        environment["CONDA_PREFIX"] = str(vast)
         python = vast / "bin" / "python3"
     elif runpod and _passes(runpod, HAS_TORCH):
         python = directory / "image-bin" / "python3"
@@ -43,7 +44,7 @@ def activate(directory: Path) -> str | None:
             python.symlink_to(os.path.abspath(runpod))
     else:
         return None
-    os.environ["PATH"] = os.pathsep.join((str(python.parent), os.environ.get("PATH") or os.defpath))
+    environment["PATH"] = os.pathsep.join((str(python.parent), environment.get("PATH") or os.defpath))
     return str(python) if _passes(str(python), CAN_RUN_WORKER) else None
 
 

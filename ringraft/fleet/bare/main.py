@@ -57,7 +57,7 @@ def _run(line: dict[str, Any], program: Path) -> int:
     directory, data_dir, arguments = places(line, sys.argv[1:])
     voters = Voters(line, data_dir)
     # The built-in trainer uses the PyTorch of the Python that installs the release.
-    if python := image.activate(directory):
+    if python := image.activate(directory, os.environ):
         _start_again(python, program)
     environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
     supervisor = Supervisor(
