@@ -8,6 +8,11 @@ from pettingzoo.classic.connect_four.connect_four import raw_env
 
 Player = Callable[[np.ndarray, np.ndarray], int]
 """Chooses a column, given the board and the mask of legal columns."""
+OPENING_MOVES = 5
+"""Random moves at the start of a game. With one more, the opponent could win before the player has moved.
+
+Without them, a model learns the few lines that beat its parent, and its rating rises far more than its strength.
+"""
 
 
 class ConnectFour(gymnasium.Env):
@@ -23,6 +28,8 @@ class ConnectFour(gymnasium.Env):
         super().reset(seed=seed)
         self.game.reset()
         self.moves = []
+        for column in self.np_random.integers(self.action_space.n, size=OPENING_MOVES):
+            self._move(column)
         self.agent = self.game.agents[options["seat"] if options else self.np_random.integers(2)]
         return self._let_opponent_move(), {}
 
@@ -47,10 +54,10 @@ class ConnectFour(gymnasium.Env):
         return self.seen["observation"]
 
 
-def play(player: Player, opponent: Player, seat: int) -> tuple[int, tuple[int, ...]]:
-    """Play one game, and return the player's reward and all moves."""
+def play(player: Player, opponent: Player, seat: int, seed: int) -> tuple[int, tuple[int, ...]]:
+    """Play one game from the opening of this seed, and return the player's reward and all moves."""
     game = ConnectFour(opponent)
-    board, _ = game.reset(options={"seat": seat})
+    board, _ = game.reset(seed=seed, options={"seat": seat})
     while True:
         board, reward, is_over, _, _ = game.step(player(board, game.action_masks()))
         if is_over:

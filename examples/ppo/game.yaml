@@ -1,7 +1,7 @@
 name: connect4-ppo
 setup: [sh, setup.sh]
 setup_files: [setup.sh]
-params: {steps: 16384}  # the learner's moves in each training
+params: {steps: 8192}  # the learner's moves in each training
 
 # Every model becomes the best, so each training goes on from the last. num_games only sizes the rating games.
 loop: {gate: false, num_games: 800}

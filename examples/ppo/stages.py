@@ -21,7 +21,8 @@ def train(item: dict) -> dict:
 def match(item: dict) -> dict:
     players = load_player(item["candidate"]), load_player(item["opponent"])
     set_random_seed(item["seed"])  # Loading a model has set the seed that it was trained with.
-    games = [play(*players, seat=(item["first_game"] + number) % 2) for number in range(item["num_games"])]
+    numbers = range(item["first_game"], item["first_game"] + item["num_games"])
+    games = [play(*players, seat=number % 2, seed=item["seed"] + number // 2) for number in numbers]
     rewards = [reward for reward, _ in games]
     return {"wins": rewards.count(1), "draws": rewards.count(0), "losses": rewards.count(-1), "distinct": len({*games})}
 

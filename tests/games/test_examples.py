@@ -76,10 +76,14 @@ def test_the_ppo_environment_rewards_the_player_in_either_seat():
     need_ppo()
     code = """
 import json, connect_four
-left, right = (lambda *_: 0), (lambda *_: 6)
-print(json.dumps([connect_four.play(left, right, seat) for seat in (0, 1)]))
+leftmost = lambda board, mask: mask.argmax()
+print(json.dumps([connect_four.play(leftmost, leftmost, game % 2, seed=game // 2) for game in range(20)]))
 """
-    assert json.loads(output_of("ppo", "-c", code).splitlines()[-1]) == [[1, [0, 6] * 3 + [0]], [-1, [6, 0] * 3 + [6]]]
+    rewards, moves = zip(*json.loads(output_of("ppo", "-c", code).splitlines()[-1]), strict=True)
+    assert moves[::2] == moves[1::2] and len(set(map(tuple, moves))) == 10
+    for game, (reward, played) in enumerate(zip(rewards, moves, strict=True)):
+        has_moved_last = len(played) % 2 != game % 2
+        assert reward == (1 if has_moved_last else -1) or (reward, len(played)) == (0, 42)
 
 
 @pytest.mark.timeout(600)
