@@ -34,7 +34,7 @@ from ringraft.state.training.decide import (
     rollback,
 )
 from ringraft.training.history import workers
-from ringraft.training.planners import checking, cmaes, judging, pairing, tournament
+from ringraft.training.planners import checking, cmaes, judging, tournament
 from ringraft.training.ratings import fit
 from ringraft.worker.files import artifacts, checkpoint_files
 from ringraft.worker.process import answers
@@ -124,9 +124,7 @@ MATCHES = {
         f"{rows.ROWS_MAX:,} rows of CSV"
     ),
     "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
-    "Agents of a tournament": f"{pairing.AGENTS_MAX}",
     "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",
-    "Weights of a CMA-ES search": f"{cmaes.DIMENSIONS_MAX}",
     "Results by which workers are compared": f"the newest {workers.RESULTS_KEPT:,}",
     "Pairs of worker and opponent that a gate checks": f"{checking.SHARES_MAX}; the games of further ones always count",
     "Workers whose results a campaign can take back": f"the last {campaign.WORKERS_MAX}",
