@@ -251,7 +251,8 @@ tracing:
   export: null             # send spans to an OpenTelemetry collector, by OTLP over HTTP (the extra otel); null: on if endpoint is set
   endpoint: null           # the collector, http://host:4318; null: OTEL_EXPORTER_OTLP_ENDPOINT. The OTEL_* variables set the rest, such as sampling
 
-# The values that membership.profile sets. wan: fewer heartbeats, and more patience with far nodes.
+# The values that membership.profile sets. wan: fewer heartbeats, and more patience with far nodes. Its election
+# timeouts start higher, and still adapt.
 # legacy: the timeouts of the earlier orchestrator; "seed" is an alias of it.
 profiles:
   legacy:

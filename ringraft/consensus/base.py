@@ -95,7 +95,7 @@ class Timeouts:
             return "the settings fix them" if self.max_ms == self.bound_ms else "no recent delay calls for longer ones"
         match self.delay.kind:
             case DelayKind.ROUND_TRIP:
-                return f"a round trip to {self.delay.node_id} took {self.delay.ms} ms"
+                return f"a round trip to {self.delay.node_id} took {self.delay.ms} ms, by distance or load"
             case DelayKind.LEADER:
                 return f"a message from the leader {self.delay.node_id} was {self.delay.ms} ms late"
             case DelayKind.STALL:

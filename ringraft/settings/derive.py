@@ -277,5 +277,6 @@ def _warn_of_risks(values: Values) -> None:
     elsewhere = [name for name, address in voters.items() if name != node_id and not is_loopback(address)]
     if node_id in voters and elsewhere and is_loopback(bind):
         values.warnings.append(
-            f"node.bind {bind} cannot be reached by {', '.join(elsewhere)}; bind to 0.0.0.0 and set auth.secret_file"
+            f"node.bind {bind} cannot be reached by {', '.join(elsewhere)}; bind to 0.0.0.0 and set auth.secret_file. "
+            "Behind a proxy the address may stay, but the secret is needed all the same"
         )
