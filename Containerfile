@@ -7,7 +7,7 @@ RUN python -m venv /opt/ringraft \
  && /opt/ringraft/bin/pip install --no-cache-dir --require-hashes --only-binary :all: -r requirements/build.txt \
  && /opt/ringraft/bin/pip install --no-cache-dir --require-hashes --no-deps --only-binary :all: --no-binary pysyncobj \
     --no-build-isolation -r requirements/run.txt
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml README.md CHANGELOG.md SECURITY.md LICENSE ./
 COPY config config
 COPY docs docs
 COPY examples examples

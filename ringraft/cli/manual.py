@@ -23,6 +23,8 @@ CONFIG_FILES: Final = (
 )
 """The files that the pages tell a reader to copy. A checkout's ``config`` may also have the user's own."""
 DEFAULTS: Final = "config/defaults.yaml"
+TOP_FILES: Final = ("CHANGELOG.md", "SECURITY.md")
+"""These keep their spelling, which tells ``SECURITY.md`` from the page ``reference/security``."""
 
 
 @click.command()
@@ -59,15 +61,18 @@ def pages() -> dict[str, Path]:
     found = {path.relative_to(root / "docs").with_suffix("").as_posix(): path for path in root.glob("docs/**/*.md")}
     found = {name: path for name, path in sorted(found.items()) if name.partition("/")[0] not in SITE_ONLY}
     defaults = root / DEFAULTS if root == shipped.ROOT else shipped.ROOT / "ringraft" / "defaults.yaml"
-    config = {DEFAULTS: defaults} | {name: root / name for name in CONFIG_FILES}
+    config = {DEFAULTS: defaults} | {name: root / name for name in (*CONFIG_FILES, *TOP_FILES)}
     return found | {"examples": root / "examples" / "README.md"} | config
 
 
 def page_named(typed: str, names: list[str]) -> str:
     """Return the one name that ends as ``typed`` does. Raises CommandFailed."""
+    if (file_name := typed.strip().partition("#")[0].rpartition("/")[2]) in TOP_FILES:
+        return file_name
     path = typed.strip().lower().partition("#")[0].removesuffix(".md")
     wanted = "/".join(part for part in path.split("/") if part not in ("", ".", "..", "docs", "readme"))
     matches = [name for name in names if f"/{name}".endswith(f"/{wanted}")]
+    matches = matches or [name for name in TOP_FILES if name.lower() == f"{wanted}.md"]
     if len(matches) > 1 and wanted not in matches:
         raise CommandFailed(ExitCode.USAGE, f"{typed!r} names several pages; choose {' or '.join(matches)}")
     if not matches:

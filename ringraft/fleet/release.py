@@ -27,6 +27,7 @@ QUIETLY = ("--quiet", "--disable-pip-version-check", "--no-input")
 NOT_RUN = ("/", ".md")
 """The endings of a wheel's entries that are no part of a release: directories and documents."""
 LOCK_FILES = ("build.txt", "run.txt")
+WHEEL_LOCKS = "ringraft/requirements"
 BUNDLE_BYTES_MAX = 4 * 1024**3
 
 
@@ -67,10 +68,12 @@ class Source:
 
 async def make_release(source: Source, workspace: Path) -> Release:
     """Build a release under ``workspace``. Raises CannotBuild."""
-    locks = source.locks or source.checkout / "requirements"
+    locks = _locks_of(source, workspace)
     for name in LOCK_FILES:
         if not (locks / name).is_file():
-            raise CannotBuild(f"{locks / name} is missing; run in a clone of ringraft, or name one with --source")
+            raise CannotBuild(
+                f"{locks / name} is missing; run in a clone of ringraft, name one with --source, or pass --wheel"
+            )
     bundled = workspace / "bundle"
     bundled.mkdir()
     wheel = source.wheel or await _build(source, workspace)
@@ -100,6 +103,18 @@ async def make_release(source: Source, workspace: Path) -> Release:
         is_online=source.wheels is None and not source.ships_wheels,
         python=this_python() if source.wheels is None and source.ships_wheels else None,
     )
+
+
+def _locks_of(source: Source, workspace: Path) -> Path:
+    """Return the directory of the locks. Outside a checkout, a prebuilt wheel gives those that it carries."""
+    locks = source.locks or source.checkout / "requirements"
+    if source.locks or source.wheel is None or all((locks / name).is_file() for name in LOCK_FILES):
+        return locks
+    wheel_version(source.wheel)
+    with zipfile.ZipFile(source.wheel) as archive:
+        for name in {f"{WHEEL_LOCKS}/{name}" for name in LOCK_FILES} & set(archive.namelist()):
+            locks = Path(archive.extract(name, workspace / "locks")).parent
+    return locks
 
 
 def _release_id(wheel: Path, version: str, locks: Path, bundled: Path) -> str:

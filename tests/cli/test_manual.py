@@ -64,6 +64,14 @@ def test_a_page_is_printed_by_its_name_its_last_part_or_a_link(run_at, typed):
     assert run_at(None, "manual", typed) == (0, (ROOT / "docs/reference/game-yaml.md").read_text("utf-8"), "")
 
 
+@pytest.mark.parametrize(
+    ("typed", "file"),
+    [("SECURITY.md", "SECURITY.md"), ("security", "docs/reference/security.md"), ("changelog", "CHANGELOG.md")],
+)
+def test_the_changelog_and_the_threat_model_are_pages_too(run_at, typed, file):
+    assert run_at(None, "manual", typed) == (0, (ROOT / file).read_text("utf-8"), "")
+
+
 def test_the_list_has_titles_and_none_of_the_users_own_files(run_at):
     listed = {row["page"]: row["title"] for row in json.loads(run_at(None, "manual", "--json")[1])["pages"]}
     assert listed["how-to/install"] == "Install ringraft"

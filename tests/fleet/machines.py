@@ -207,7 +207,7 @@ def make_wheel(directory: Path, version: str, changes: Mapping[str, str] | None 
     tree = directory / f"tree-{version}"
     shutil.copytree(ROOT / "ringraft", tree / "ringraft", ignore=shutil.ignore_patterns("__pycache__"))
     (tree / "config").mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE", "config/defaults.yaml"):
+    for name in ("pyproject.toml", "README.md", "LICENSE", "CHANGELOG.md", "SECURITY.md", "config/defaults.yaml"):
         shutil.copy(ROOT / name, tree / name)
     init_file = tree / "ringraft" / "__init__.py"
     init_file.write_text(init_file.read_text().replace(f'"{ringraft.__version__}"', f'"{version}"'))

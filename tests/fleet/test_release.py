@@ -58,6 +58,9 @@ def test_a_release_has_the_id_that_its_voters_serve_unless_it_has_other_locks(tm
     _, wheels = make_locks(tmp_path)
     own = make(Source(ROOT, wheels=wheels), tmp_path)
     assert own.release_id == archives.describe().release_id
+    (tmp_path / "bare").mkdir()
+    without_clone = Source(tmp_path / "bare", wheel=tmp_path / "dist" / own.wheel, wheels=wheels)
+    assert make(without_clone, tmp_path / "bare").release_id == own.release_id
     other = release_of(tmp_path, tmp_path / "dist" / own.wheel, "other")
     pins = b"".join((tmp_path / "other" / "bundle" / name).read_bytes() for name in ("run.txt", "build.txt"))
     assert other.release_id == f"{own.version}-{hashlib.sha256(pins).hexdigest()[:12]}", "as in deployed prefixes"
@@ -68,7 +71,7 @@ def test_a_release_is_built_from_the_given_commit(tmp_path: Path) -> None:
     locks, wheels = make_locks(tmp_path)
     checkout = tmp_path / "checkout"
     checkout.mkdir()
-    for name in ("ringraft", "config", "pyproject.toml", "README.md", "LICENSE"):
+    for name in ("ringraft", "config", "pyproject.toml", "README.md", "LICENSE", "CHANGELOG.md", "SECURITY.md"):
         copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
         copy(ROOT / name, checkout / name)
     git = ["git", "-C", str(checkout), "-c", "user.name=t", "-c", "user.email=t@example.org"]

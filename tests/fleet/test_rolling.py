@@ -246,7 +246,7 @@ def checkout(tmp_path: Path, documented_prefix: Path) -> Iterator[Machines]:
     machines.prefix = documented_prefix
     try:
         prepare(machines)
-        for name in ("ringraft", "config", "pyproject.toml", "README.md", "LICENSE"):
+        for name in ("ringraft", "config", "pyproject.toml", "README.md", "LICENSE", "CHANGELOG.md", "SECURITY.md"):
             copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
             copy(ROOT / name, tmp_path / name)
         (tmp_path / "locks").rename(tmp_path / "requirements")

@@ -27,7 +27,7 @@ SOURCE = (
                  help="Build this commit. Default: the working tree."),
     click.option("--wheel", type=click.Path(path_type=Path), metavar="FILE", help="Use this prebuilt wheel."),
     click.option("--locks", type=click.Path(path_type=Path), metavar="DIR",
-                 help="Directory with run.txt and build.txt. Default: the checkout's requirements/."),
+                 help="Directory with run.txt and build.txt. Default: the checkout's, or else the wheel's."),
     click.option("--ship-wheels", is_flag=True, help="Download all wheels here, for machines without internet."),
     click.option("--wheels", type=click.Path(path_type=Path), metavar="DIR",
                  help="Like --ship-wheels, with the wheels in this directory; nothing is downloaded."),
