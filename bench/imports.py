@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import random
 import tempfile
 import time
@@ -46,16 +47,23 @@ def make_games(count: int, plies: int) -> Iterator[str]:
         yield pgn.game_text(tags).replace("\n\n", f"\n\n{moves}", 1)
 
 
+def commands_cpu_s() -> float:
+    """Return the CPU seconds of the child processes that have ended."""
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 async def measure(file: Path, games: int, voters: int) -> None:
     async with Cluster(voters) as cluster:
         await cluster.wait_leader()
         for name in ("first import", "second import"):
-            began_s, began_cpu_s = time.monotonic(), cluster.cpu_s()
+            began_s, began_cpu_s, began_command_s = time.monotonic(), cluster.cpu_s(), commands_cpu_s()
             await run_command("elo", "import", VARIANT, str(file), *cluster.flags())
             rated = sum(row["games"] for row in await Ratings(cluster.client).all(VARIANT)) // 2
             took_s, cpu_s = time.monotonic() - began_s, cluster.cpu_s() - began_cpu_s
             assert rated == games, f"{rated} of {games} games are rated"
-            print(f"{name}: {took_s:.1f} s, with {cpu_s:.1f} s of CPU time on the voters")
+            own_s = commands_cpu_s() - began_command_s
+            print(f"{name}: {took_s:.1f} s, with {cpu_s:.1f} s of CPU time on the voters, {own_s:.1f} s in the command")
 
 
 def main(argv: Sequence[str] | None = None) -> None:

@@ -20,10 +20,13 @@ SPELLINGS: Final = {
     **{result: result for result in (WIN, DRAW, LOSS, UNFINISHED)},
     **dict.fromkeys(("½-½", "0.5-0.5", "=-="), DRAW),
 }
+_MARKERS: Final = frozenset(SPELLINGS)
 _TAG_START: Final = r'\[[ \t]*(\w+)[ \t]*"'
 TAG_LINE: Final = re.compile(rf"^[ \t]*{_TAG_START}", re.MULTILINE)
 _ESCAPED_TAG: Final = re.compile(rf'{_TAG_START}((?:[^"\\\n]++|\\.)*+)"[ \t]*\]\s*')
 _UNESCAPED_TAG: Final = re.compile(rf'{_TAG_START}([^\n]*?)"[ \t]*\]\s*')
+_SIMPLE_TAG: Final = re.compile(r'\[(\w++) "([^"\\\n]*+)"\]\n')
+_SIMPLE_TAGS: Final = re.compile(r'(?:\[\w++ "[^"\\\n]*+"\]\n)++\s*+')
 _ESCAPE: Final = re.compile(r'\\(["\\])')
 _BRACE_COMMENT: Final = re.compile(r"\{[^}]*+\}")
 _COMMENT: Final = re.compile(rf"{_BRACE_COMMENT.pattern}|;[^\n]*+")
@@ -121,6 +124,10 @@ class _Reader:
     def is_at_end(self) -> bool:
         return self._position == len(self._text)
 
+    @property
+    def _is_at_tag(self) -> bool:
+        return self._text.startswith("[", self._position)
+
     def _line_number(self) -> int:
         self._line += self._text.count("\n", self._counted, self._position)
         self._counted = self._position
@@ -131,7 +138,8 @@ class _Reader:
 
     def read_game(self) -> Game:
         game = Game(self._line_number())
-        words: list[str] = []
+        game.tags = self._read_simple_tags()
+        words = self.read_movetext() if game.tags and not self._is_at_tag else []
         while not self.is_at_end and not words:
             tag = self._match_tag()
             if tag is None:
@@ -141,14 +149,26 @@ class _Reader:
             else:
                 game.tags[tag[1]] = _ESCAPE.sub(r"\1", tag[2]) if "\\" in tag[2] else tag[2]
                 self._position = tag.end()
-                if not self._text.startswith("[", self._position):
+                if not self._is_at_tag:
                     words = self.read_movetext()
-        end = min(map(words.index, SPELLINGS.keys() & words), default=len(words))
-        if SPELLINGS.keys() & words[end + 1 :]:
+        end = min(map(words.index, _MARKERS.intersection(words)), default=len(words))
+        if not _MARKERS.isdisjoint(words[end + 1 :]):
             raise PgnError(f"the game in line {game.line} is followed by moves without tags; add their tags")
         game.moves = words[:end]
         game.marker = SPELLINGS[words[end]] if end < len(words) else None
         return game
+
+    def _read_simple_tags(self) -> dict[str, str]:
+        """A fast path for the usual tags: one on each line, with no escapes and no repeats. Empty for any others."""
+        block = _SIMPLE_TAGS.match(self._text, self._position, self._position + SIMPLE_CHARS_MAX)
+        if block is None:
+            return {}
+        pairs = _SIMPLE_TAG.findall(block[0])
+        tags = dict(pairs)
+        if len(tags) < len(pairs):
+            return {}
+        self._position = block.end()
+        return tags
 
     @staticmethod
     def _starts_game(game: Game, repeated_tag: str) -> bool:
@@ -179,7 +199,7 @@ class _Reader:
         """A fast path for the usual game, whose moves end where a line starts with a bracket. None for any other."""
         end = self._text.find("\n[", self._position, self._position + SIMPLE_CHARS_MAX) + 1
         moves = _BRACE_COMMENT.sub(" ", self._text[self._position : end])
-        if not end or any(sign in moves for sign in "[{;"):
+        if not end or "[" in moves or "{" in moves or ";" in moves:
             return None
         self._position = end
         return moves

@@ -284,10 +284,21 @@ async def record(call: Call) -> ResultRecorded:
 def summary(body: Body, game: Description, faults: list[Fault]) -> Json:
     """Build the config of the item that stores an ``/elo/result`` body, and append its faults to ``faults``."""
     players = body.get("num_players", 2)
-    simulations = body.get("simulations", SIMULATIONS if "simulations" in game.options else None)
+    games = outcome(body, players, simulations_of(body, game), faults)
+    return dict(sorted({"config": game.variant({"num_players": players}), **games}.items()))
+
+
+def simulations_of(body: Body, game: Description) -> int | None:
+    """The search budget of the models whose names have none."""
+    simulations: int | None = body.get("simulations", SIMULATIONS if "simulations" in game.options else None)
+    return simulations
+
+
+def outcome(body: Body, players: int, simulations: int | None, faults: list[Fault]) -> Json:
+    """Return the ``agents`` of a result with their ``counts`` or ``points``, and append its faults to ``faults``."""
     by_seat = [name for name in SEAT_FIELDS if name in body]
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
-    games: Json = {"config": game.variant({"num_players": players})}
+    games: Json = {}
     if by_seat and by_count:
         faults.append(
             Fault(f"/{by_count[0]}", "cannot be combined with seats and points, which describe a single game")
@@ -314,7 +325,7 @@ def summary(body: Body, game: Description, faults: list[Fault]) -> Json:
         games |= {"agents": agents, "counts": counts}
         if not sum(counts) and not body.get("void"):
             faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
-    return dict(sorted(games.items()))
+    return games
 
 
 def _players(games: Json) -> int:

@@ -89,18 +89,17 @@ def _checked(tables: Tables, variant: str, results: Sequence[Body]) -> list[Json
     if faults:
         raise problem_from_faults([fault._replace(pointer="/results") for fault in faults])
     resolved = dict(zip(given, agents, strict=True))
+    simulations = elo.simulations_of({}, game)
     rows = []
     for number, result in enumerate(results):
-        body = {**result, "num_players": players} | {
-            name: resolved[result[name]] for name in elo.PAIR if name in result
-        }
+        body = {**result, **{name: resolved[result[name]] for name in elo.PAIR if name in result}}
         if "seats" in result:
             body["seats"] = [resolved[agent] for agent in result["seats"]]
         own_faults: list[Fault] = []
-        row = elo.summary(body, game, own_faults)
+        row = elo.outcome(body, players, simulations, own_faults)
         own_faults = own_faults or _further_faults(result, row["agents"], players)
-        faults += [fault._replace(pointer=f"/results/{number}{fault.pointer}") for fault in own_faults]
-        del row["config"]
+        if own_faults:
+            faults += [fault._replace(pointer=f"/results/{number}{fault.pointer}") for fault in own_faults]
         rows.append(row | {name: result[name] for name in DETAILS if result.get(name)})
     if faults:
         raise problem_from_faults(faults)
@@ -111,7 +110,7 @@ def _further_faults(result: Body, agents: Sequence[str], players: int) -> list[F
     if len(set(agents)) < len(agents):
         # Such games would be taken for a test of the cluster's own match program.
         return [Fault("/opponent", f"is the same agent as {shown(result['candidate'])}; leave these games out")]
-    if read_shared(result.get("shared"), result.get("draws", 0), players) is None:
+    if "shared" in result and read_shared(result["shared"], result.get("draws", 0), players) is None:
         return [Fault("/shared", f"must count at most the draws, by numbers of seats from 2 to {players}")]
     return []
 

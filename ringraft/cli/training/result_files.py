@@ -9,6 +9,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -42,7 +43,9 @@ ID_TAGS: Final = (KEY_TAG, "GameId")
 TIME_TAGS: Final = ("GameStartTime", "GameEndTime", "UTCTime")
 IDENTIFYING_TAGS: Final = ("Event", "Site", "Date", "Round", "FEN", *ID_TAGS, *TIME_TAGS)
 """Programs that annotate games add other tags, which therefore do not tell games apart."""
-UNKNOWN_PLAYERS: Final = ("", "?")
+IDENTIFYING_COLUMNS: Final = tuple(name.lower() for name in IDENTIFYING_TAGS)
+"""Many programs number the games of each match from 1, so an id alone does not tell games apart."""
+UNKNOWN_PLAYERS: Final = frozenset({"", "?"})
 
 
 def _agents_in(fields: Mapping[str, Any]) -> list[str]:
@@ -87,6 +90,8 @@ class ResultFile:
     skipped: dict[str, list[int]] = field(default_factory=dict)
     """By reason, the lines of the games that do not count."""
     warnings: list[str] = field(default_factory=list)
+    _players: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The agents by their text and label, which a file repeats for each game."""
 
     def skip(self, line: int, reason: str) -> None:
         self.skipped.setdefault(reason, []).append(line)
@@ -94,7 +99,7 @@ class ResultFile:
     def add(self, line: int, fields: dict[str, Any], details: object, evidence: Evidence) -> None:
         """``details`` has all that tells these games from others with the same ``fields``. Raises RowsError."""
         agents = _agents_in(fields)
-        if any(agent in UNKNOWN_PLAYERS for agent in agents):
+        if not UNKNOWN_PLAYERS.isdisjoint(agents):
             self.skip(line, "a player has no name")
         elif len(set(agents)) < len(agents):
             self.skip(line, "a player plays itself")
@@ -106,6 +111,11 @@ class ResultFile:
 
     def player(self, line: int, text: str, label: str = "") -> str:
         """Return the agent that ``text`` names, and note its ``label``. Raises RowsError."""
+        if (text, label) not in self._players:
+            self._players[text, label] = self._new_player(line, text, label)
+        return self._players[text, label]
+
+    def _new_player(self, line: int, text: str, label: str) -> str:
         agent, label = player_name.normalized(text), player_name.normalized(label)
         if agent and not player_name.is_name(agent):
             raise RowsError(f"line {line} has the player {shown(agent)}; a name has {player_name.RULE}")
@@ -175,18 +185,23 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
     if 0 < len(tags.get(KEY_TAG, "")) <= KEY_CHARS_MAX:
         fields["exported_key"] = tags[KEY_TAG]
     evidence = Evidence.NONE
-    if any(tags.get(name) for name in ID_TAGS):
+    if any(map(tags.get, ID_TAGS)):
         evidence = Evidence.ID
     elif game.moves or any(name in tags for name in TIME_TAGS):
         evidence = Evidence.DETAILS
     file.add(game.line, fields, [[tags.get(name) for name in IDENTIFYING_TAGS], " ".join(game.moves)], evidence)
 
 
+@lru_cache(maxsize=1024)
+def _column(heading: str) -> str:
+    return re.sub(r"[\s_-]", "", heading.lower())
+
+
 def _cells(line: int, row: Mapping[str, Any]) -> dict[str, str]:
     """Return a row's cells. ``Player 1`` and ``player_1`` are the same column."""
     cells: dict[str, str] = {}
     for heading, value in row.items():
-        column = re.sub(r"[\s_-]", "", heading.lower())
+        column = _column(heading)
         if column in cells:
             raise RowsError(f"line {line} has the column {shown(heading)} twice, in two spellings; remove one")
         cells[column] = without_guard(as_argument(value).strip())
@@ -214,7 +229,7 @@ def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
     if 0 < len(cells.get("key", "")) <= KEY_CHARS_MAX:
         fields["exported_key"] = cells["key"]
     if ids := [cells[column] for column in ID_COLUMNS if cells.get(column)]:
-        file.add(line, fields, ids, Evidence.ID)
+        file.add(line, fields, [ids, [cells.get(column, "") for column in IDENTIFYING_COLUMNS]], Evidence.ID)
     else:
         others = sorted((column, text) for column, text in cells.items() if text and column not in READ_COLUMNS)
         file.add(line, fields, others, Evidence.NONE)

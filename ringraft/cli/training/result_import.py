@@ -128,7 +128,8 @@ class Sender:
         results = [{"key": key, **entry.fields} for key, entry in batch.items()]
         for result in results if self.scope else ():
             result.pop("exported_key", None)
-        models = {agent.partition("@")[0] for entry in batch.values() for agent in entry.agents}
+        agents = {agent for entry in batch.values() for agent in entry.agents}
+        models = {agent.partition("@")[0] for agent in agents}
         names = {model: self.file.names[model] for model in sorted(models & self.file.names.keys())}
         try:
             answer = await self.ratings.import_results(self.game, import_id, results, names=names or None, **fields)

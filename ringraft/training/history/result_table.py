@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import sqlite3
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -163,12 +163,12 @@ class _Writer:
         self._connection = connection
         self._variant_number = cache(partial(_variant_number, connection))
         self._pairing_number = cache(partial(_pairing_number, connection))
-        self._rated = Counter[str]()
-        self._replaced = Counter[str]()
+        self._rated = defaultdict[str, int](int)
+        self._replaced = defaultdict[str, int](int)
         """By variant, like ``_rated``. These counters invalidate its cached ratings."""
-        self._counts = Counter[int]()
-        self._digests = Counter[int]()
-        self._nodes_digests = Counter[int]()
+        self._counts = defaultdict[int, int](int)
+        self._digests = defaultdict[int, int](int)
+        self._nodes_digests = defaultdict[int, int](int)
         """By hash bucket, like the two before. They are sums, so they do not depend on the order of insertion."""
 
     def add(self, result: GameResult) -> bool:
@@ -245,10 +245,13 @@ def _pairing_number(
     return connection.execute(sql, (*names, is_rated)).lastrowid or 0
 
 
-def _hashes(result: GameResult) -> list[int]:
+def _hashes(result: GameResult) -> tuple[int, int]:
     without_node = result if result.node is None else replace(result, node=None)
-    texts = without_node.body(), f"{result.key} {result.node or ''}".encode()
-    return [int.from_bytes(hashlib.sha256(text).digest(), "big") for text in texts]
+    return _hash(without_node.body()), _hash(f"{result.key} {result.node or ''}".encode())
+
+
+def _hash(text: bytes) -> int:
+    return int.from_bytes(hashlib.sha256(text).digest(), "big")
 
 
 def buckets(connection: sqlite3.Connection) -> dict[int, Bucket]:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base import player_name
 from ringraft.training.ratings.results import RECORDED, GameResult
 
 BATCH_MAX: Final = 500
@@ -18,6 +19,8 @@ BATCH_MAX: Final = 500
 ID_PREFIX: Final = "import-"
 KEY_PREFIX: Final = "game-"
 KEY_DIGITS: Final = 32
+ONE_GAME: Final = {"w": (1, 0, 0), "d": (0, 1, 0), "l": (0, 0, 1)}
+_OUTCOMES: Final = {counts: letter for letter, counts in ONE_GAME.items()}
 _KEY: Final = re.compile(rf"{KEY_PREFIX}[0-9a-f]{{{KEY_DIGITS}}}")
 
 
@@ -29,8 +32,16 @@ def pack(variant: str, results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Return the config for results in the form of ``GameResult.of_map``. It spells each agent once."""
     agents = list(dict.fromkeys(agent for result in results for agent in result["agents"]))
     numbers = {agent: number for number, agent in enumerate(agents)}
-    rows = [{**result, "agents": [numbers[agent] for agent in result["agents"]]} for result in results]
-    return {"agents": agents, "config": variant, "results": rows}
+    return {"agents": agents, "config": variant, "results": [_row(result, numbers) for result in results]}
+
+
+def _row(result: Mapping[str, Any], numbers: Mapping[str, int]) -> list[Any] | dict[str, Any]:
+    """The usual result is one game between two agents. Its short form is much cheaper for every voter to check."""
+    seats = [numbers[agent] for agent in result["agents"]]
+    outcome = _OUTCOMES.get(tuple(result.get("counts", ())))
+    if outcome is None or result.keys() != {"key", "agents", "counts"}:
+        return {**result, "agents": seats}
+    return [result["key"].removeprefix(KEY_PREFIX), *seats, outcome]
 
 
 def unpack(config: Mapping[str, Any], item_id: str, at_wall_ms: int) -> list[GameResult]:
@@ -39,11 +50,19 @@ def unpack(config: Mapping[str, Any], item_id: str, at_wall_ms: int) -> list[Gam
     if not isinstance(agents, list) or not isinstance(rows, list):
         return []
     by_number = dict(enumerate(agents))
+    names = {number: agent for number, agent in by_number.items() if player_name.is_name(agent)}
     import_id = item_id.partition(".")[0]
     common = {"config": config.get("config"), "work_id": import_id, "source": RECORDED, "at_wall_ms": at_wall_ms}
-    results = []
+    sample = GameResult.of_map({**common, "key": "key", "agents": ["first", "second"], "counts": [1, 0, 0]})
+    if sample is None:
+        return []
+    results: list[GameResult | None] = []
     for row in rows[:BATCH_MAX]:
         match row:
+            case [str(digits), int(first), int(second), str(outcome)] if _KEY.fullmatch(key := KEY_PREFIX + digits):
+                if first in names and second in names and outcome in ONE_GAME:
+                    pair, counts = (names[first], names[second]), ONE_GAME[outcome]
+                    results.append(GameResult(key, sample.config, import_id, RECORDED, at_wall_ms, pair, counts))
             case {"key": str(key), "agents": list(numbers)} if _KEY.fullmatch(key):
                 seats = [by_number.get(number) for number in numbers if type(number) is int]
                 results.append(GameResult.of_map({**row, **common, "agents": seats, "node": None, "gate": None}))

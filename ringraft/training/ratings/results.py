@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeGuard
 
+import msgspec
+
 from ringraft.base import player_name
 from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
@@ -35,6 +37,7 @@ KEY_CHARS_MAX: Final = 96
 WALL_MS_MAX: Final = 1 << 53
 POINTS_MAX: Final = 1e9
 _CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
+_FAST: Final = msgspec.json.Encoder(order="sorted")
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +140,9 @@ class GameResult:
             reported["shared"] = shared_field(self.shared)
         if self.void:
             reported["void"] = self.void
+        # The fast encoder gives the same bytes, except for floats and for characters that it need not escape.
+        if self.points is None and (encoded := _FAST.encode(reported)).isascii() and b"\x7f" not in encoded:
+            return encoded
         return _CANONICAL.encode(reported).encode()
 
     @classmethod

@@ -11,6 +11,8 @@ from ringraft.state.model import FINAL, Command
 from ringraft.state.records import VoterRecord
 from ringraft.state.training.decide import agent_name
 from ringraft.training.history.result_table import digest_of
+from ringraft.training.ratings import imports
+from ringraft.training.ratings.results import RECORDED, GameResult
 from tests.api.fake_node import ApiClient, FakeCluster
 from tests.api.training.test_games import upload
 
@@ -71,6 +73,31 @@ async def test_a_voter_that_missed_an_import_fetches_it(cluster, api):
     await archive(cluster.nodes["n1"])
     assert (await api.post("/elo/sync/trigger", {}))[1]["pulled"] == 3
     assert (await api.post("/elo/import", BATCH))[1]["known"] == ["import-1"] * 3
+
+
+def test_a_batch_gives_back_its_results_in_their_order_and_drops_invalid_ones():
+    outcomes = [{"counts": list(counts)} for counts in (*imports.ONE_GAME.values(), (2, 0, 0))]
+    outcomes += [{"counts": [1, 0, 0], "void": 1}, {"points": [1.0, 0.0]}, {"counts": [0, 0, 1]}]
+    rows = [{"key": imports.key_of(str(one)), "agents": ["a", "Zoë 2"], **one} for one in outcomes]
+    config = imports.pack("hex5_2p", rows)
+    digits = "0" * imports.KEY_DIGITS
+    config["agents"].append("two  spaces")
+    config["results"] += [["0", 0, 1, "w"], [digits, 0, 2, "w"], [digits, -1, 0, "w"], [digits, 0, 1, "x"]]
+    common = {"config": "hex5_2p", "work_id": "import-1", "source": RECORDED, "at_wall_ms": 5}
+    assert imports.unpack(config, "import-1.ab", 5) == [GameResult.of_map(row | common) for row in rows]
+    assert imports.unpack(config | {"config": "hex5"}, "import-1.ab", 5) == []
+
+
+@pytest.mark.parametrize("name", ["a", "Zoë 2", '"\\/<&>', "\x7f", "\b\t\n\x1f"])
+@pytest.mark.parametrize("outcome", [{"counts": (1, 2, 3), "shared": (1,), "void": 1}, {"points": (1e-7, 1e9)}])
+def test_the_encoding_of_a_result_is_the_one_that_older_voters_hash(name, outcome):
+    body = GameResult("key", "hex5_4p", "id", RECORDED, 1 << 53, (name, "b"), gate=True, **outcome).body()
+    assert body == json.dumps(json.loads(body), sort_keys=True, separators=(",", ":")).encode()
+
+
+async def test_a_name_that_the_result_log_would_drop_is_refused(api):
+    for name in ("two  spaces", "a\tb", "Zoe\u0308"):
+        assert (await api.post("/elo/import", BATCH | {"results": [RESULTS[0] | {"candidate": name}]}))[0] == 422
 
 
 @pytest.mark.parametrize("cluster", [9], indirect=True)

@@ -73,6 +73,12 @@ def test_bare_results_count_once_only_in_a_file_that_repeats_or_continues_anothe
     assert variant.board()["a"] == (8, 1, 2)
 
 
+def test_games_that_are_numbered_anew_each_day_are_told_apart_by_their_dates(variant):
+    rows = [("Mon", ""), ("Tue", ""), ("Mon", "annotated later")]
+    files = [f"game_id,date,white,black,result,note\n1,{day},a,b,1-0,{note}\n" for day, note in rows]
+    assert [variant.load(text)["games"] for text in files] == [1, 1, 0]
+
+
 def test_an_interrupted_import_is_completed_under_the_same_id(variant, monkeypatch):
     monkeypatch.setattr(result_import, "BATCH_MAX", 2)
     send, writes = Ratings.import_results, itertools.count()
