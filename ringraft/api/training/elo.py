@@ -284,7 +284,7 @@ async def record(call: Call) -> ResultRecorded:
 def summary(body: Body, game: Description, faults: list[Fault]) -> Json:
     """Build the config of the item that stores an ``/elo/result`` body, and append its faults to ``faults``."""
     players = body.get("num_players", 2)
-    games = outcome(body, players, simulations_of(body, game), faults)
+    games = outcome(body, players, simulations_of(body, game), faults, "set num_players")
     return dict(sorted({"config": game.variant({"num_players": players}), **games}.items()))
 
 
@@ -294,8 +294,11 @@ def simulations_of(body: Body, game: Description) -> int | None:
     return simulations
 
 
-def outcome(body: Body, players: int, simulations: int | None, faults: list[Fault]) -> Json:
-    """Return the ``agents`` of a result with their ``counts`` or ``points``, and append its faults to ``faults``."""
+def outcome(body: Body, players: int, simulations: int | None, faults: list[Fault], other_count: str) -> Json:
+    """Return the ``agents`` of a result with their ``counts`` or ``points``, and append its faults to ``faults``.
+
+    ``other_count`` tells the sender how to choose another number of players.
+    """
     by_seat = [name for name in SEAT_FIELDS if name in body]
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
     games: Json = {}
@@ -308,7 +311,7 @@ def outcome(body: Body, players: int, simulations: int | None, faults: list[Faul
             Fault(f"/{name}", "is missing; send both seats and points") for name in SEAT_FIELDS if name not in body
         ]
         faults += [
-            Fault(f"/{name}", f"has {len(body[name])} entries for {players} players; set num_players")
+            Fault(f"/{name}", f"has {len(body[name])} entries for {players} players; {other_count}")
             for name in by_seat
             if len(body[name]) != players
         ]

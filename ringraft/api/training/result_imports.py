@@ -92,11 +92,11 @@ def _checked(tables: Tables, variant: str, results: Sequence[Body]) -> list[Json
     simulations = elo.simulations_of({}, game)
     rows = []
     for number, result in enumerate(results):
-        body = {**result, **{name: resolved[result[name]] for name in elo.PAIR if name in result}}
+        body = dict(result) | {name: resolved[result[name]] for name in elo.PAIR if name in result}
         if "seats" in result:
             body["seats"] = [resolved[agent] for agent in result["seats"]]
         own_faults: list[Fault] = []
-        row = elo.outcome(body, players, simulations, own_faults)
+        row = elo.outcome(body, players, simulations, own_faults, "name the variant with that many players")
         own_faults = own_faults or _further_faults(result, row["agents"], players)
         if own_faults:
             faults += [fault._replace(pointer=f"/results/{number}{fault.pointer}") for fault in own_faults]

@@ -120,7 +120,7 @@ def test_a_wrong_import_is_taken_out_and_its_corrected_file_counts_once(variant)
         ("candidate,opponent,wins,ties,losses\nx,y,1,2,3\n", "line 2 has no column draws"),
         (game() + game(white="x" * 81), "line 7 has the player"),
         (game() + game("AB" * 32, "ab" * 32), "line 7: opponent is the same agent"),
-        ("seat 1,seat 2,seat 3,points 1,points 2,points 3\na,b,c,1,0,0\n", "line 2: seats has 3 entries for 2"),
+        ("seat 1,seat 2,seat 3,points 1,points 2,points 3\na,b,c,1,0,0\n", "line 2: seats has 3 .* 2 players; name"),
     ],
 )
 def test_a_file_with_a_fault_adds_nothing(variant, text, message):
