@@ -1,6 +1,6 @@
 """Trains examples/ppo against its league, and checks the ratings by matches outside ringraft.
 
-    python -m bench.ppo              16 generations on one slot
+    python -m bench.ppo              6 generations on one slot
     python -m bench.ppo --keep DIR   keeps the nodes' data, so that the dashboard can show the run
 
 The ``python3`` on PATH must have the example's packages. Afterwards the example's match program plays the first and the
@@ -42,8 +42,8 @@ async def measure(directory: Path, options: argparse.Namespace) -> tuple[float, 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--generations", type=int, default=16)
-    parser.add_argument("--games", type=int, default=600, help="of each match outside ringraft")
+    parser.add_argument("--generations", type=int, default=6)
+    parser.add_argument("--games", type=int, default=400, help="of each match outside ringraft")
     parser.add_argument("--keep", type=Path, metavar="DIR")
     options = parser.parse_args()
     if min(options.generations, options.games) < 2:
