@@ -42,7 +42,7 @@ from ringraft.state.training.loops import CONTROLLER_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.controller.inputs import why_no_windows
-from ringraft.training.controller.league import first_league
+from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
@@ -272,7 +272,7 @@ class Loops(plans.Plans):
     def _view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
         stuck = self._why_stuck(call, config_of(record)) if record.state == ACTIVE else None
-        return loop_view(machine.tables, record, machine.item, stuck)
+        return loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
 
     def _why_stuck(self, call: Call, config: Body) -> str | None:
         """Explain why no worker can run one of the loop's stages; None if each has one."""

@@ -63,6 +63,18 @@ def first_league(tables: Tables, op: StartLoop) -> League | None:
     return choose(tables, loop)
 
 
+def current_league(tables: Tables, loop: LoopRecord) -> League | None:
+    """Return the pool that the loop's next item would get. The recorded one is not updated during a pause."""
+    if loop.has_ended:
+        return None
+    progress, step = _progress_of(tables, loop), tables.items.get(loop.step)
+    # A loop with an end learns of a rollback, or of a promotion by hand, at its next step.
+    choices = generations.ancestry_of(tables, loop.key).choices
+    if progress and step is not None and unpacked_map(step.spec.new.config).get("choices", 0) != choices:
+        progress = {**progress, "best": best_of(tables, loop.key)}
+    return choose(tables, loop, progress)
+
+
 def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None = None) -> League | None:
     """Return the loop's pool, or None if its items get no opponent.
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from ringraft.games.description import players_of
 from ringraft.responses.league import LeagueRow
-from ringraft.state.records import LeagueMember, LoopRecord, MemberKind, Score
+from ringraft.state.records import League, LeagueMember, LoopRecord, MemberKind, Score
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.league import POINT, rival_name
@@ -35,14 +35,10 @@ def score_among(total: Score, players: int, *, even_games: int = 0) -> float:
     return between_two(points / (total.games + even_games), players)
 
 
-def league_view(tables: Tables, loop: LoopRecord) -> list[LeagueRow] | None:
-    """Return None if the loop's items get no opponent."""
-    record = tables.leagues.get(loop.loop_id)
-    if record is None:
-        return None
-    weights = sum(member.weight for member in record.league.members) or 1
+def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[LeagueRow]:
+    weights = sum(member.weight for member in league.members) or 1
     rows: list[LeagueRow] = []
-    for member in record.league.members:
+    for member in league.members:
         total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member))
         rows.append(
             {

@@ -13,7 +13,7 @@ from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopFigures, LoopReport
 from ringraft.state.model import WindowSize
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, FAILED, LoopRecord
+from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import is_held_back
@@ -105,8 +105,8 @@ def always_listed(tables: Tables) -> tuple[dict[str, LoopRecord], list[LoopRecor
     return current, sorted(ended, key=lambda one: one.created_wall_ms, reverse=True)
 
 
-def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | None) -> Loop:
-    """``stuck`` is why no worker can run one of its stages."""
+def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | None, league: League | None) -> Loop:
+    """``stuck`` is why no worker can run one of its stages, and ``league`` the pool that its next item would get."""
     usage, has_failed = tables.loop_usage[record.loop_id], record.state == FAILED
     settings = settings_of(record)
     report = _endless_report(tables, record) if record.order else cast(LoopReport, _step_report(record, lookup))
@@ -138,7 +138,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "threshold": settings.threshold,
         "games": usage.games,
         "abandoned": abandoned_view(tables, record.key),
-        "league": league_view(tables, record),
+        "league": None if league is None else league_view(tables, record, league),
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         **cost_view(cost_of_loop(tables, record)),

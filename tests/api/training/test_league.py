@@ -305,3 +305,14 @@ async def test_an_import_keeps_the_opponents(run):
     await run.post(f"/datasets/{KEY}/import", source="c" * 64, items=items)
     listed = (await run.get(f"/datasets/{KEY}/items"))["items"]
     assert [one.get("opponent", "none") for one in listed] == ["greedy", "none", "b" * 64]
+
+
+@both_kinds
+async def test_a_paused_loop_shows_the_pool_after_a_rollback_and_an_ended_one_none(run, kind):
+    await run.begin(kind)
+    await run.reach(5)
+    await run.post("/loop/pause", id=run.loop)
+    await run.post("/models/toy/rollback", to=2)
+    assert [(member["kind"], member["generation"]) for member in await run.pool()] == [("best", 2), ("earlier", 1)]
+    await run.post("/loop/cancel", id=run.loop)
+    assert await run.pool() is None
