@@ -4,7 +4,7 @@ from typing import TypedDict
 
 
 class Side(TypedDict):
-    """The generations from ``first`` to ``last``, or else a named agent."""
+    """The generations from ``first`` to ``last``, or else a named agent or the key of another run."""
 
     first: int | None
     last: int | None
@@ -32,7 +32,7 @@ class Matrix(TypedDict):
     num_players: int
     generations_per_side: int
     sides: list[Side]
-    """The generations, oldest first, and then the named agents. Those are only columns."""
+    """The generations, oldest first, then the named agents and the other runs. Those are only columns."""
     cells: list[Cell]
     """Only the pairs that have played."""
     newest_generation: int

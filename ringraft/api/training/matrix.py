@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from ringraft.api.games import variants
@@ -12,6 +13,8 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import NAME, Fault, Field, Integer
 from ringraft.responses.matrix import Matrix
+from ringraft.state.training import generations
+from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history.matrix import AGENTS_MAX, matrix_of
 
 SIZE_DEFAULT: Final = 10
@@ -27,7 +30,9 @@ async def get_matrix(call: Call) -> Matrix:
     key = variants.used_key(call.node.replica.machine.tables, call.query["config"])
     line = await line_of(call, key)
     size = call.query.get("size", SIZE_DEFAULT)
-    return await asyncio.to_thread(matrix_of, key, line, range(first, last + 1), size)
+    tables = call.node.replica.machine.tables
+    run_of = partial(generations.first_owner, tables, generations.runs_of(tables, key.partition(SEPARATOR)[0]))
+    return await asyncio.to_thread(matrix_of, key, line, range(first, last + 1), size, run_of)
 
 
 def routes() -> list[Route]:
@@ -45,7 +50,7 @@ def routes() -> list[Route]:
             "results and abandoned models are left out. Where a group of generations meets itself, the cell has the "
             "newer models against the older ones. With more than two players, the row had one seat and the column "
             "all others, or both took part in a game among several, which the one that finished ahead has won. "
-            f"Up to {AGENTS_MAX} named agents get a column.",
+            f"Up to {AGENTS_MAX} named agents get a column, and as many other runs, each for all its models.",
             query={
                 "config": Field(NAME, variants.WHAT, required=True),
                 "first": Field(Integer(1, GENERATION_MAX), "The first generation. Default: 1."),

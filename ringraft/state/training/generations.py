@@ -8,7 +8,7 @@ generation: it marks those that do not lead to its target as *abandoned*.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 from ringraft.state.model import Rejected
@@ -46,6 +46,17 @@ def number_of(tables: TrainingTables, key: str, model: bytes) -> int:
     numbers = tables.indexes.model_generations.get((key, model), ())
     abandoned = ancestry_of(tables, key).abandoned
     return next((one for one in numbers if not is_within(abandoned, one)), numbers[0] if numbers else 0)
+
+
+def runs_of(tables: TrainingTables, variant: str) -> list[str]:
+    return [key for key in tables.ancestries if key.partition(":")[0] == variant]
+
+
+def first_owner(tables: TrainingTables, keys: Iterable[str], model: bytes) -> str | None:
+    """The run among ``keys`` in which a model first became a generation."""
+    places = ((key, number) for key in keys for number in tables.indexes.model_generations.get((key, model), ())[:1])
+    records = filter(None, map(tables.generations.get, places))
+    return min(((record.wall_ms, record.key) for record in records), default=(0, None))[1]
 
 
 def numbers(tables: TrainingTables, key: str) -> Sequence[int]:

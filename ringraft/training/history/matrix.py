@@ -7,7 +7,7 @@ generations are grouped, so that the matrix has the same size for any run.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import count
 from typing import Final
 
@@ -21,15 +21,18 @@ from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.statistics import Tally, between_two, wilson
 
 AGENTS_MAX: Final = 4
-"""The named agents that get a column: those with the most games against the generations."""
+"""The named agents that get a column, and likewise the other runs: those with the most games against the rows."""
 SCORE_DIGITS: Final = 4
 
 Tallies = dict[int, list[Tally]]
 """The games of one cell, by the ``players`` of their pairings."""
 
 
-def matrix_of(key: str, line: Line, wanted: range, size: int) -> Matrix:
-    """Return the results of the ``wanted`` generations in at most ``size`` rows. Do not call this on the event loop."""
+def matrix_of(key: str, line: Line, wanted: range, size: int, run_of: Callable[[bytes], str | None]) -> Matrix:
+    """Return the results of the ``wanted`` generations in at most ``size`` rows. Do not call this on the event loop.
+
+    ``run_of`` finds the other run that a model belongs to.
+    """
     numbers = {model: number for model, number in line.generations.items() if number in wanted}
     kept = (model for model in numbers if model in line.rated and model not in line.abandoned)
     generations = {line.rated[model].model: numbers[model] for model in kept}
@@ -37,9 +40,13 @@ def matrix_of(key: str, line: Line, wanted: range, size: int) -> Matrix:
     groups = _groups(generations.values(), width)
     rows = {number: row for row, group in enumerate(groups) for number in group}
     pairings = list(_pairings_of(generations, line.ratings.pairings()))
-    agents = _named_opponents(pairings)
+    opponents = {pairing.opponent for pairing in pairings}
+    named = {agent: agent for agent in opponents if model_of(agent) == (None, None)}
+    foreign = _other_runs(line, opponents, run_of)
+    agents = [*_most_played(pairings, named), *_most_played(pairings, foreign)]
+    columns = {agent: column for column, agent in enumerate(agents, len(groups))}
     places = {agent: rows[number] for agent, number in generations.items()}
-    places |= {agent: column for column, agent in enumerate(agents, len(groups))}
+    places |= {agent: columns[side] for agent, side in (named | foreign).items() if side in columns}
 
     cells: dict[tuple[int, int], Tallies] = defaultdict(lambda: defaultdict(list))
     for agent, opponent, tally, players in pairings:
@@ -106,12 +113,25 @@ def _sum_of(tallies: Collection[Tally]) -> Tally:
     )
 
 
-def _named_opponents(pairings: Iterable[Pairing]) -> list[str]:
+def _other_runs(line: Line, opponents: Iterable[str], run_of: Callable[[bytes], str | None]) -> dict[str, str]:
+    """Return the run of each opponent that is another run's model, and searches as much as the rows do."""
+    runs = {}
+    for opponent in opponents:
+        model, simulations = model_of(opponent)
+        if model is None or model in line.generations or simulations != line.simulations:
+            continue
+        if run := run_of(bytes.fromhex(model)):
+            runs[opponent] = run
+    return runs
+
+
+def _most_played(pairings: Iterable[Pairing], sides: Mapping[str, str]) -> list[str]:
+    """``sides`` has the heading of the column that each opponent would count for."""
     games: Counter[str] = Counter()
     for pairing in pairings:
-        games[pairing.opponent] += pairing.tally.games
-    named = sorted(agent for agent in games if model_of(agent) == (None, None))
-    return sorted(sorted(named, key=lambda agent: -games[agent])[:AGENTS_MAX])
+        if pairing.opponent in sides:
+            games[sides[pairing.opponent]] += pairing.tally.games
+    return sorted(sorted(games, key=lambda side: (-games[side], side))[:AGENTS_MAX])
 
 
 def _cell_view(row: int, column: int, tallies: Tallies) -> Cell:

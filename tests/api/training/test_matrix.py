@@ -4,7 +4,7 @@ import pytest
 
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import test_rollback
-from tests.api.training.experiments import HEX, A, B, C, D, games
+from tests.api.training.experiments import HEX, A, B, C, D, games, generation
 from tests.wording import Naming
 
 run = test_rollback.run
@@ -40,6 +40,16 @@ async def test_a_circle_shows_although_all_ratings_are_equal_and_unplayed_pairs_
         (3, 1): (0.5, 20),
         (3, "random"): (0.75, 4),
     }
+
+
+async def test_another_run_has_one_column_for_all_its_models(run):
+    await train(run.api, A, B)
+    await generation(run.api, "exploiter", C)
+    await generation(run.api, "exploiter", D)
+    for winner, loser, wins in ((C, A, 6), (C, B, 8), (D, B, 10), (B, A, 5)):
+        await games(run.api, winner, loser, wins, 10 - wins)
+    assert await scores(run.api, "&first=2") == {(2, "hex5_2p:exploiter"): (0.1, 20)}
+    assert await scores(run.api, ":exploiter") == {(1, "hex5_2p"): (0.7, 20), (2, "hex5_2p"): (1, 10)}
 
 
 async def test_excluded_results_and_abandoned_models_are_left_out(run):

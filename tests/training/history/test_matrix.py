@@ -23,13 +23,13 @@ def result(players, *agents, **played):
     return GameResult(next(KEYS), f"g_{players}p", "id", "evaluation", 0, names, **played)
 
 
-def matrix(generations, results, size=10):
+def matrix(generations, results, size=10, run_of=lambda model: None):
     pool = Pool(results)
     numbers = {model(number): number for number in range(1, generations + 1)}
     rated = {name: Rating(pool.config, name, 0, 0, 0, 0, 0, 0, False) for name in numbers}
     line = Line(numbers, [], None, Ratings(pairings=pool.copy_pairings()), None, rated)
     pool.add(results)  # Later results must not reach the copy.
-    return matrix_of(f"{pool.config}:name", line, range(1, 10_000), size)
+    return matrix_of(f"{pool.config}:name", line, range(1, 10_000), size, run_of)
 
 
 def cells(generations, *results):
@@ -69,13 +69,19 @@ def test_a_game_among_several_counts_for_each_pair_unless_both_are_last():
     assert (found[3, 1]["games"], found[3, 1]["score"]) == (5, 0.6)
 
 
-def test_only_the_most_played_named_agents_get_columns_and_other_runs_models_none():
+def test_only_the_most_played_named_agents_get_columns_and_models_of_no_run_none():
     played = [result(2, 1, f"engine-{games}", counts=(games, 0, 0)) for games in range(1, 9)]
     found = matrix(1, [*played, result(2, 1, 99, counts=(99, 0, 0))])
     assert [side["agent"] for side in found["sides"][-AGENTS_MAX - 1 :]] == [
         None,
         *(f"engine-{n}" for n in range(5, 9)),
     ]
+
+
+def test_only_the_most_played_other_runs_get_columns():
+    played = [result(2, 1, other, counts=(other, 0, 0)) for other in range(2, 10)]
+    found = matrix(1, played, run_of=lambda model: f"g_2p:run{model[-1]}")
+    assert [side["agent"] for side in found["sides"][1:]] == [f"g_2p:run{n}" for n in range(6, 10)]
 
 
 def test_three_thousand_generations_are_grouped_without_losing_a_game():

@@ -186,13 +186,7 @@ def _origin_of(tables: TrainingTables, key: str, model: bytes) -> tuple[str, int
     if not model or (key, model) in tables.indexes.model_generations:
         return key, generations.number_of(tables, key, model), model
     variant = key.partition(SEPARATOR)[0]
-    owners = (
-        (tables.generations[other, numbers[0]].wall_ms, other)
-        for other in tables.ancestries
-        if other.partition(SEPARATOR)[0] == variant
-        and (numbers := tables.indexes.model_generations.get((other, model)))
-    )
-    owner = min(owners, default=(0, key))[1]
+    owner = generations.first_owner(tables, generations.runs_of(tables, variant), model) or key
     return owner, generations.number_of(tables, owner, model), model
 
 
