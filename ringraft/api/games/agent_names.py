@@ -6,17 +6,35 @@ A name belongs to a model, which then is ``NAME@800`` with 800 simulations, or t
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog
-from ringraft.games.arguments import MODEL_FIELDS
+from ringraft.api.games import game_catalog, model_names
+from ringraft.base import player_name
+from ringraft.base.schema import Array, Fault, Field, Object, String, nearest, shown
+from ringraft.games.arguments import MODEL_FIELDS, NAMED_AGENT
+from ringraft.games.description import Description
 from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.boards import game_name
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.training.ratings.results import model_of
 
 WITH_SIMULATIONS: Final = re.compile(r"(.+)(@[0-9]+)")
+AGENT_OR_NAME: Final = String(NAMED_AGENT.max_chars, 1, what=NAMED_AGENT.what)
+
+
+def taking_names(body: Object) -> Object:
+    """Let a request's agents be any text, as names are. The game checks what is left after ``resolved``."""
+
+    def widened(field: Field) -> Field:
+        if isinstance(field.type, Array) and field.type.of is NAMED_AGENT:
+            return replace(field, type=replace(field.type, of=AGENT_OR_NAME))
+        return replace(field, type=AGENT_OR_NAME) if field.type is NAMED_AGENT else field
+
+    return replace(body, fields={name: widened(field) for name, field in body.fields.items()})
 
 
 def name_of(names: Mapping[str, str], agent: str) -> str | None:
@@ -31,6 +49,17 @@ def of_agents(tables: Tables, variant: str, agents: Iterable[str]) -> dict[str, 
     """Return the names of those agents that have one."""
     names = names_of(tables, variant)
     return {agent: name for agent in agents if (name := name_of(names, agent))}
+
+
+def of_generations(tables: Tables, variant: str, agents: Iterable[str]) -> dict[str, str]:
+    """Return ``RUN@N``, with any simulations behind it, for those agents that are generations."""
+    runs, names = generations.runs_of(tables, variant), {}
+    for agent in agents:
+        model = model_of(agent)[0]
+        if model and (run := generations.first_owner(tables, runs, bytes.fromhex(model))):
+            number = generations.number_of(tables, run, bytes.fromhex(model))
+            names[agent] = f"{run}@{number}{agent.removeprefix(model)}"
+    return names
 
 
 def agents_in(config: Mapping[str, Any]) -> Iterator[str]:
@@ -56,12 +85,38 @@ def resolved(tables: Tables, config: Mapping[str, Any], variant: str) -> dict[st
     return {field: agent_of(value) if field in MODEL_FIELDS else value for field, value in config.items()}
 
 
+def explained(
+    tables: Tables, game: Description, config: Mapping[str, Any], variant: str, faults: Iterable[Fault]
+) -> list[Fault]:
+    """Reword the faults of those agents that seem meant as the name of a model or of its file."""
+    agents = {shown(agent): agent for agent in agents_in(config)}
+
+    def reworded(fault: Fault) -> Fault:
+        agent = next((agent for text, agent in agents.items() if fault.message.startswith(f"{text} ")), None)
+        advice = None if agent is None else _advice(tables, game, variant, agent)
+        return fault._replace(message=f"{shown(agent)} is not an agent of {game.name}; {advice}") if advice else fault
+
+    return list(map(reworded, faults))
+
+
+def _advice(tables: Tables, game: Description, variant: str, agent: str) -> str | None:
+    """Return None for what seems meant as a fixed agent or a generation."""
+    stem, names = agent.partition("@")[0], names_of(tables, variant).values()
+    near = next((name for name in names if name.rpartition(".")[0] == stem), None) or nearest(stem, names)
+    is_run = ":" in stem or model_names.key_of(tables, stem, variant) is not None
+    is_generation = stem != agent and (is_run or not (near or "." in stem or " " in stem))
+    if is_generation or not player_name.is_name(stem) or (not near and nearest(stem, game.agents)):
+        return None
+    hint = f"did you mean {near!r}?" if near else f"give a model, or one of {', '.join(game.agents)}."
+    file = shlex.quote(stem)
+    return f'{hint} If it is a file, name it first: ringraft elo name {variant} "$(ringraft data put {file})" {file}'
+
+
 def unnamed(tables: Tables, variant: str, agents: Iterable[str]) -> list[str]:
     """Return the models of these agents that have no name, and are no generation of one of the variant's runs."""
     if tables.version < NAMES_SINCE:
         return []
     names = names_of(tables, variant)
     models = dict.fromkeys(model for agent in agents if not name_of(names, agent) and (model := model_of(agent)[0]))
-    runs = [run for run in tables.indexes.generations if run.partition(":")[0] == variant]
-    trained = tables.indexes.model_generations
-    return [model for model in models if not any((run, bytes.fromhex(model)) in trained for run in runs)]
+    trained = of_generations(tables, variant, models)
+    return [model for model in models if model not in trained]

@@ -148,15 +148,16 @@ class Plans:
         key = joined(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
-        body = agent_names.resolved(tables, body, key.partition(SEPARATOR)[0])
+        variant = key.partition(SEPARATOR)[0]
+        body = agent_names.resolved(tables, body, variant)
         body = model_names.resolved(tables, body, key, faults, is_open=is_open)
         if faults:
-            raise problem_from_faults(faults)
+            raise self._refusal(tables, game, body, variant, faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         faults = _as_params(game, config)
         faults = game_catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
         if faults:
-            raise problem_from_faults(faults)
+            raise self._refusal(tables, game, body, variant, faults)
         if game.tuning.weights and self._kind.name == "cmaes" and "dimensions" not in config:
             config.setdefault("mean", list(game.tuning.weights))
         try:
@@ -164,6 +165,10 @@ class Plans:
         except ArgumentError as fault:
             raise Problem("invalid_field", str(fault)) from None
         return dict(sorted(config.items()))
+
+    def _refusal(self, tables: Tables, game: Description, body: Body, variant: str, faults: list[Fault]) -> Problem:
+        is_match = self._kind.work_types[0] in MATCH_TYPES
+        return problem_from_faults(agent_names.explained(tables, game, body, variant, faults) if is_match else faults)
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         """The work types of the items that this run adds."""
@@ -205,7 +210,10 @@ class Plans:
         """Return the field ``agent_names`` of a plan, unless none of its models has a name."""
         opponents = [row["opponent"] for row in report.get("opponents", ())]
         agents = [*agent_names.agents_in(first["config"]), *opponents]
-        names = agent_names.of_agents(call.node.replica.machine.tables, self._variant(first["config"]), agents)
+        tables, variant = call.node.replica.machine.tables, self._variant(first["config"])
+        names = agent_names.of_agents(tables, variant, agents)
+        if self._kind.name == "tournament":
+            names = agent_names.of_generations(tables, variant, agents) | names
         return {"agent_names": names} if names and self._kind.work_types[0] in MATCH_TYPES else {}
 
     async def _by_start_of_id(self, call: Call, given: str) -> Step:
@@ -310,12 +318,16 @@ def with_needs(own: Object) -> Object:
     return replace(own, fields={**own.fields, **NEEDS})
 
 
-GAUNTLET = Kind("gauntlet", with_needs(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",))
+def _match_body(own: Object) -> Object:
+    return agent_names.taking_names(with_needs(own))
+
+
+GAUNTLET = Kind("gauntlet", _match_body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",))
 KINDS = (
     GAUNTLET,
     Kind("cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
     Kind(
-        "tournament", with_needs(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
+        "tournament", _match_body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
         catalog.TOURNAMENT_GAME,
     ),
 )  # fmt: skip
