@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
-from itertools import zip_longest
+from itertools import groupby, zip_longest
 from typing import Any
 
 import click
@@ -117,6 +117,16 @@ LEADERBOARD = Rows(
 )  # fmt: skip
 
 
+def _anchored_first(rows: Iterable[Answer]) -> list[Answer]:
+    """Rank each variant's unanchored agents last, because their numbers are on another scale."""
+    ranked = []
+    for _, group in groupby(rows, key=lambda row: row["config"]):
+        own = list(group)
+        moved = sorted(own, key=lambda row: row.get("is_anchored") is False)
+        ranked += [{**row, "rank": place["rank"]} for row, place in zip(moved, own, strict=True)]
+    return ranked
+
+
 def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
     """Programs read the other columns of CSV by their places, so these come last."""
     return replace(rows, columns={**rows.columns, **columns}) if wants_csv() else rows
@@ -130,21 +140,24 @@ def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
 async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
     """Rank the agents of each game variant, or of GAME, by Elo.
 
-    The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional
-    rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The counts
-    include gate games. GAME:NAME leaves out the models of the game's other runs.
+    The column ± is half the 95 % interval. In CSV, read ERROR and PINNED instead. A pinned agent has a fixed rating
+    that anchors the scale. A provisional rating rests on games that decided a promotion. No game links an unanchored
+    agent to the pinned one, so the table has it last. The counts include gate games. GAME:NAME leaves out the models
+    of the game's other runs.
 
     \b
     Examples:
       ringraft elo leaderboard hex8
     """
     ratings, known = Ratings(target.client), list[str]()
-    page = await ratings.leaderboard(None if run is None else run.run, limit=limit)
+    page: Answer = await ratings.leaderboard(None if run is None else run.run, limit=limit)
     if run is not None and not wants_document():
         with suppress(ClientError):
             known = await ratings.configs()
     shown = page["items"][0]["config"] if page["items"] else ""
     rows = _with_csv_columns(LEADERBOARD, {"ERROR#": "error", "PINNED": "is_pinned"})
+    if output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
+        page = {**page, "items": _anchored_first(page["items"])}
     render(page, rows, _other_variants(run, shown, known))
     warn(page.get("warnings", ()))
 
