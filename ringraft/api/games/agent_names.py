@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ringraft.api.games import game_catalog, model_names
 from ringraft.base import player_name
-from ringraft.base.schema import Array, Fault, Field, Object, String, nearest, shown
+from ringraft.base.schema import Array, Checker, Fault, Field, Object, String, nearest, shown
 from ringraft.games.arguments import MODEL_FIELDS, NAMED_AGENT
 from ringraft.games.description import Description
 from ringraft.state.tables import Tables
@@ -24,10 +24,11 @@ from ringraft.training.ratings.results import model_of
 
 WITH_SIMULATIONS: Final = re.compile(r"(.+)(@[0-9]+)")
 AGENT_OR_NAME: Final = String(NAMED_AGENT.max_chars, 1, what=NAMED_AGENT.what)
+_is_well_formed: Final = Checker(NAMED_AGENT).accepts
 
 
 def taking_names(body: Object) -> Object:
-    """Let a request's agents be any text, as names are. The game checks what is left after ``resolved``."""
+    """Let a request's agents be any text, as names are. See ``malformed``."""
 
     def widened(field: Field) -> Field:
         if isinstance(field.type, Array) and field.type.of is NAMED_AGENT:
@@ -83,6 +84,16 @@ def resolved(tables: Tables, config: Mapping[str, Any], variant: str) -> dict[st
         return agents.get(text, text)
 
     return {field: agent_of(value) if field in MODEL_FIELDS else value for field, value in config.items()}
+
+
+def malformed(config: Mapping[str, Any]) -> list[Fault]:
+    """Refuse the text in a ``resolved`` config that was no name, and that no game may get as an agent."""
+    return [
+        Fault(f"/{field}", f"{shown(agent)} is not an agent or a model")
+        for field in MODEL_FIELDS
+        for agent in agents_in({field: config.get(field)})
+        if not _is_well_formed(agent)
+    ]
 
 
 def explained(

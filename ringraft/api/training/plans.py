@@ -150,6 +150,7 @@ class Plans:
         is_open = game.source == catalog.EXECUTOR and "model" not in body
         variant = key.partition(SEPARATOR)[0]
         body = agent_names.resolved(tables, body, variant)
+        faults += agent_names.malformed(body)
         body = model_names.resolved(tables, body, key, faults, is_open=is_open)
         if faults:
             raise self._refusal(tables, game, body, variant, faults)

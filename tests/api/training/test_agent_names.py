@@ -40,3 +40,10 @@ async def test_an_unknown_name_is_refused_with_what_to_type(run, agent, words):
     await run.post("/elo/name", config="hex5", agent=A, name="weak.json")
     status, problem, _ = await run.api.post("/tournament/start", HEX | {"agents": [agent, "weak.json"]})
     assert status == 422 and words in problem["detail"]
+
+
+async def test_a_game_whose_agents_are_unknown_gets_no_free_text(run):
+    await run.post("/nodes/register", node_id="own", incarnation=1, roles=["worker"], games={"tournament": ["mine"]})
+    await run.post("/tournament/start", board_type="mine", agents=["a", "b"])
+    status, problem, _ = await run.api.post("/tournament/start", {"board_type": "mine", "agents": ["a", "b c"]})
+    assert status == 422 and "'b c' is not an agent" in problem["detail"]
