@@ -5,7 +5,7 @@
     python -m bench.fleet --duration-s 600 --tuning-s 40 --hang-percent 1
     python -m bench.fleet --duration-s 600 --league
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
-    python -m bench.fleet --workers 2 --light 998 --item-s 300 --ramp-s 240
+    python -m bench.fleet --workers 2 --light 1998 --slots 1 --item-s 300 --ramp-s 150 --curve X25519
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
@@ -216,7 +216,7 @@ class Run:
         for program in game.read_journal(self._journal):
             if program.stage == game.HUNG:
                 hung.append(program)
-            elif program.ended_s is None and program.due_s + LATE_S < now_s:
+            elif program.is_stopped or (program.ended_s is None and program.due_s + LATE_S < now_s):
                 stopped[program.stage] += 1
             elif (end_s := program.ended_s or now_s) > began_s:
                 busy_s += end_s - max(program.began_s, began_s)

@@ -94,6 +94,8 @@ class Program:
     due_s: float
     ended_s: float | None = None
     """None while it runs, and if it was stopped."""
+    is_stopped: bool = False
+    """Only light workers note this. A real program is known to be stopped once it is overdue."""
 
 
 def read_journal(path: Path) -> list[Program]:
@@ -102,6 +104,8 @@ def read_journal(path: Path) -> list[Program]:
         match line.split():
             case [name, stage, began, duration_ms]:
                 programs[name] = Program(stage, float(began), float(began) + int(duration_ms) / 1000)
+            case [name, "stopped"]:
+                programs[name].is_stopped = True
             case [name, ended]:
                 programs[name].ended_s = float(ended)
     return list(programs.values())

@@ -110,10 +110,14 @@ class LightAttempt(Attempt):
             duration_s *= random.random()  # As in a fleet that has run for hours, so that no long warm-up is needed.
         name, end_s = f"{node_id}-{self.token}", time.time() + duration_s
         self._note(f"{name} selfplay {time.time()} {round(1000 * duration_s)}")
-        while options.prints and (left_s := end_s - time.time()) > PRINT_S:
-            self._capture.write(f"{round(1000 * left_s)} ms are left\n".encode() * round(PRINT_S))
-            await asyncio.sleep(PRINT_S)
-        await asyncio.sleep(end_s - time.time())
+        try:
+            while options.prints and (left_s := end_s - time.time()) > PRINT_S:
+                self._capture.write(f"{round(1000 * left_s)} ms are left\n".encode() * round(PRINT_S))
+                await asyncio.sleep(PRINT_S)
+            await asyncio.sleep(end_s - time.time())
+        except asyncio.CancelledError:
+            self._note(f"{name} stopped")
+            raise
         self._note(f"{name} {time.time()}")
         return name.ljust(game.GAMES_BYTES).encode()
 
