@@ -88,11 +88,17 @@ def resolved(tables: Tables, config: Mapping[str, Any], variant: str) -> dict[st
 
 def malformed(config: Mapping[str, Any]) -> list[Fault]:
     """Refuse the text in a ``resolved`` config that was no name, and that no game may get as an agent."""
+    by_pointer: dict[str, Any] = {}
+    for field in MODEL_FIELDS:
+        value = config.get(field)
+        if isinstance(value, list):
+            by_pointer |= {f"/{field}/{index}": agent for index, agent in enumerate(value)}
+        else:
+            by_pointer[f"/{field}"] = value
     return [
-        Fault(f"/{field}", f"{shown(agent)} is not an agent or a model")
-        for field in MODEL_FIELDS
-        for agent in agents_in({field: config.get(field)})
-        if not _is_well_formed(agent)
+        Fault(pointer, f"{shown(agent)} is not an agent or a model")
+        for pointer, agent in by_pointer.items()
+        if isinstance(agent, str) and not _is_well_formed(agent)
     ]
 
 

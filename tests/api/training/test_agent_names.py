@@ -47,3 +47,4 @@ async def test_a_game_whose_agents_are_unknown_gets_no_free_text(run):
     await run.post("/tournament/start", board_type="mine", agents=["a", "b"])
     status, problem, _ = await run.api.post("/tournament/start", {"board_type": "mine", "agents": ["a", "b c"]})
     assert status == 422 and "'b c' is not an agent" in problem["detail"]
+    assert [fault["pointer"] for fault in problem["errors"]] == ["/agents/1"]
