@@ -13,6 +13,7 @@ import msgspec
 import ringraft
 from ringraft.api.server import strictjson
 from ringraft.api.server.bodies import CAPABILITIES
+from ringraft.api.server.query import PAGING
 from ringraft.api.server.route import JSON_TYPE, Consistency, Route, consistency_field
 from ringraft.auth.problems import KINDS, PROBLEM_TYPE
 from ringraft.base.clock import Clock
@@ -79,12 +80,16 @@ VALUE: Doc = {
 }
 SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang": "Gang", "capabilities": "Capabilities"}
 """Body fields whose schema occurs in many places, and the component name of each."""
-SHARED_BODIES = {"/pools": "PoolRequest"}
+SHARED_BODIES = {
+    "/pools": "PoolRequest",
+    "/elo/exclude": "ResultSelectionRequest",
+    "/datasets/{dataset}/exclude": "GameSelectionRequest",
+}
 """The same for whole bodies, by the path of one route that takes them."""
 COMMON_PARAMETERS = ("timeout_s", "redirect")
 """Query parameters that every cluster route accepts."""
-CONSISTENCIES = {f"consistency.{default}": consistency_field(default) for default in Consistency}
-"""The ``consistency`` parameter with each default, by component name."""
+SHARED_PARAMETERS = {f"consistency.{default}": consistency_field(default) for default in Consistency} | PAGING
+"""Query parameters that many routes have, by component name. A parameter's own name is the part before the dot."""
 COMMON_HEADERS = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 
 
@@ -187,7 +192,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer"}},
             "parameters": {
                 **{name: _parameter(name, common_fields[name], "query") for name in COMMON_PARAMETERS},
-                **{key: _parameter("consistency", known, "query") for key, known in CONSISTENCIES.items()},
+                **{key: _parameter(key.partition(".")[0], one, "query") for key, one in SHARED_PARAMETERS.items()},
                 "Idempotency-Key": {
                     "name": "Idempotency-Key",
                     "in": "header",
@@ -286,7 +291,7 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc, schemas: Doc) ->
     if parameters:
         operation["parameters"] = parameters
     also = [
-        {"$ref": f"#/components/parameters/{name}"} if name in COMMON_PARAMETERS else _parameter(name, known, "query")
+        {"$ref": f"#/components/parameters/{name}"} if name in COMMON_PARAMETERS else _query_parameter(name, known)
         for name, known in query.items()
         if known.refers
     ]
@@ -309,7 +314,7 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc, schemas: Doc) ->
 
 
 def _query_parameter(name: str, known: Field) -> Doc:
-    key = next((key for key, one in CONSISTENCIES.items() if name == "consistency" and one == known), None)
+    key = next((key for key, one in SHARED_PARAMETERS.items() if key.partition(".")[0] == name and one == known), None)
     return _parameter(name, known, "query") if key is None else {"$ref": f"#/components/parameters/{key}"}
 
 
