@@ -22,7 +22,7 @@ LINES = [
     "context add lab --addr 127.0.0.1:1 --token-file nope", "context add lab --addr 127.0.0.1:1 --ca-file nope",
     "fleet status --hosts nope", "fleet build --key nope", "dataset import hex8 nope --games 1",
     "pool add nope", "pool offers nope",
-    "pool try nope",
+    "pool try nope", "elo import hex8 nope",
     "dataset import hex8 --model nope", "dataset import hex8 --state nope",
     *(f"fleet deploy {HOSTS} --{name} nope" for name in DEPLOY),
     f"fleet deploy {HOSTS} --release hosts.yaml --release-key nope",

@@ -134,6 +134,8 @@ def read(path: str) -> ResultFile:
         is_pgn = path.lower().endswith(".pgn") or pgn.TAG_LINE.search(start) is not None
         if is_pgn:
             _read_pgn(data, file)
+    except FileNotFoundError:
+        raise RowsError(f"{file.name} is missing: no such file") from None
     except OSError as error:
         raise RowsError(f"{file.name}: cannot be read: {error.strerror}") from None
     except (pgn.PgnError, RowsError) as error:
