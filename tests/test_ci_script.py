@@ -22,7 +22,7 @@ def run(tmp_path):
     for directory in (".ci", "bin", "tools"):
         (tmp_path / directory).mkdir()
     shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
-    for name in ("lint-js", "test", "docs", "ringraft-sim", "ringraft-chaos", "python"):
+    for name in ("lint-js", "test", "test-versions", "docs", "ringraft-sim", "ringraft-chaos", "python"):
         (tmp_path / "bin" / name).write_text(SCRIPT)
         (tmp_path / "bin" / name).chmod(0o755)
     (tmp_path / "bin" / "environment.sh").write_text("python=bin/python\n")

@@ -48,6 +48,8 @@ TIERS = {
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",
         "pools/test_lifecycle.py", "training/ratings/test_ratings.py", "compat/test_logs.py",
+        "api/training/test_rollback.py", "api/training/test_progress.py", "scheduling/test_choice_of_copies.py",
+        "data/test_output.py", "fleet/test_update.py",
         # Statistics and schedules that need many samples, and stores that need many files.
         "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
