@@ -38,7 +38,7 @@ def play(cluster, numbers, key=HEX):
             ((bytes.fromhex(name_of(f"game{number}")), 100),),
         )
         source, (variant, _, experiment) = number.to_bytes(32), key.partition(":")
-        cluster.do(ops.ImportGames(variant, experiment, source, 0, (item,), origins=(origin_of(number),)))
+        cluster.do(ops.ImportGames(variant, experiment, source, 0, (item,), origins=(origin_of(number)[:5],)))
 
 
 def sealer(cluster, tmp_path):
