@@ -6,14 +6,12 @@ import pytest
 
 from ringraft.archive.row import to_row
 from ringraft.games import manifest
-from ringraft.state.commands import Configure, FormVoters
-from ringraft.state.model import FINAL, Command
-from ringraft.state.records import VoterRecord
+from ringraft.state.model import FINAL
 from ringraft.state.training.decide import agent_name
 from ringraft.training.history.result_table import digest_of
 from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import RECORDED, GameResult
-from tests.api.fake_node import ApiClient, FakeCluster
+from tests.api.training import test_result_exclusions
 from tests.api.training.test_games import upload
 
 A, B = "ab" * 32, "cd" * 32
@@ -22,27 +20,7 @@ RESULTS = [
 ]
 BATCH = {"config": "hex5", "import_id": "import-1", "results": RESULTS}
 
-
-@pytest.fixture
-async def cluster(request):
-    found = FakeCluster()
-    for name in ("n1", "n2"):
-        await found.add_node(name)
-    found.lead("n1")
-    found.append(Command(Configure(found.nodes["n1"].settings.limits())))
-    if version := getattr(request, "param", None):
-        voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, version) for name in found.nodes)
-        found.append(Command(FormVoters("f", voters)))
-    else:
-        found.form()
-    yield found
-    await found.close()
-
-
-@pytest.fixture
-async def api(cluster):
-    async with ApiClient(cluster.nodes["n2"]) as found:
-        yield found
+cluster, api = test_result_exclusions.cluster, test_result_exclusions.api
 
 
 async def archive(node):
