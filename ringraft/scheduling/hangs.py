@@ -16,6 +16,7 @@ from ringraft.state.commands import TimeOut
 from ringraft.state.queue.decide.time import TIME_OUT_SINCE
 from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.runs import STAGES, Size, size_of
 
 HUNG: Final = 5
@@ -76,19 +77,32 @@ def seems_hung(tables: Tables, item: Item, grant: Grant, log_ms: int) -> bool:
 
 
 def hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[Item]:
-    """Yield the leased items that seem to hang. One whose worker says what it waits for is another problem."""
+    """Yield the leased items that seem to hang. One whose worker says what it waits for is another problem.
+
+    The leader calls this each second with all running items, so the cheap tests come first.
+    """
+    earliest_by_stage: dict[tuple[str, str], float] = {}
     usual_by_size: dict[Size, float] = {}
     for item in items:
         assert item.grant is not None
         ran_ms = speeds.ran_ms(item.grant, log_ms)
         if ran_ms <= HUNG_MS_MIN or item.waiting:
             continue
+        stage = key_of(item.spec.new), item.spec.new.work_type
+        if stage not in earliest_by_stage:
+            earliest_by_stage[stage] = _earliest_hung_ms(tables, item)
+        if ran_ms <= earliest_by_stage[stage]:
+            continue
         size = size_of(tables, item)
         if size not in usual_by_size:
             usual_by_size[size] = speeds.usual_ms(tables, item) or 0
-        # The first test is the same for all workers, and spares most items the second.
         if ran_ms > HUNG * usual_by_size[size] and seems_hung(tables, item, item.grant, log_ms):
             yield item
+
+
+def _earliest_hung_ms(tables: Tables, item: Item) -> float:
+    """A lower bound of ``hung_ms`` for all items of this one's stage, on any worker."""
+    return min((HUNG * run.took_ms for run in speeds.runs_of_stage(tables, item)), default=NEW_KIND_HUNG_MS_MIN)
 
 
 def hung_items(tables: Tables, log_ms: int) -> list[Item]:

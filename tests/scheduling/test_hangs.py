@@ -116,3 +116,15 @@ def test_the_first_training_after_a_change_gets_far_longer_than_those_before(usu
     changed = with_config(leader.tables.item(work_id), epochs=10)
     assert hangs.hung_ms(leader.tables, changed, "a") == hung * ITEM_MS
     assert hangs.timeout_ms(leader.tables, changed, "a") == limit * ITEM_MS
+
+
+@pytest.mark.parametrize("speeds", [{"a": 10}, {"a": 10, "b": 30}])
+def test_the_search_for_hangs_reads_no_config_of_an_item_on_time(speeds, monkeypatch):
+    leader = measured(**speeds)
+    leader.start("a")
+    leader.advance(49)
+    with monkeypatch.context() as patch:
+        patch.setattr(hangs, "size_of", None)
+        assert not hangs.hung_items(leader.tables, leader.log_ms)
+    leader.advance(52)
+    assert len(hangs.hung_items(leader.tables, leader.log_ms)) == 1
