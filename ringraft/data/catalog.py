@@ -91,6 +91,8 @@ class Catalog:
         self._orders: dict[str, dict[str, Order]] = {}
         self._removals: dict[str, dict[str, tuple[Removal, float]]] = {}
         """By node and file: the removal, and the deadline for delivering it."""
+        self._present = 0
+        """The bits of ``nodes``."""
         self._leaving = 0
         """The bits of forgotten nodes that ``sweep`` has yet to clear."""
 
@@ -110,8 +112,9 @@ class Catalog:
         elif 0 < self.nodes[node_id].untracked <= FILES_MAX - self._count:
             return False
         if (report := self.nodes.get(node_id)) is None:
-            used = self._leaving | sum(one.bit for one in self.nodes.values())
+            used = self._leaving | self._present
             report = self.nodes[node_id] = NodeReport(node_id, ~used & used + 1, now_s, now_s)
+            self._present |= report.bit
             self._node_at[report.bit.bit_length()] = node_id
         before = report.files
         report.at_s, report.room_bytes, report.is_all = now_s, announcement["room_bytes"], announcement["is_all"]
@@ -135,6 +138,7 @@ class Catalog:
         report = self.nodes.pop(node_id, None)
         if report is not None:
             del self._node_at[report.bit.bit_length()]
+            self._present ^= report.bit
             if report.files:
                 self._leaving |= report.bit
         self._names.clear()
