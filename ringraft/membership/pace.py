@@ -16,6 +16,12 @@ LARGE_NODES_MIN: Final = 20
 HEARTBEATS_PER_S: Final = 10
 """The rate of all workers' heartbeats together, until their interval reaches ``PACE_S_MAX``."""
 PACE_S_MAX: Final = 30.0
+HUGE_NODES_MIN: Final = 2048
+HUGE_PACE_S: Final = 60.0
+"""At ``PACE_S_MAX``, the reports of 5,000 workers would take most of the leader's core.
+
+A voter of an earlier release expects ``PACE_S_MAX``. It suspects a worker only after two and a half intervals.
+"""
 LEASE_PACES: Final = 3
 """Workers lengthen their leases to this many intervals, and so renew once in each."""
 
@@ -35,4 +41,6 @@ def pace_s(nodes: int) -> float:
     """The shortest interval of a worker's routine reports. It is 0 in a small cluster."""
     if nodes < LARGE_NODES_MIN:
         return 0.0
+    if nodes >= HUGE_NODES_MIN:
+        return HUGE_PACE_S
     return min(PACE_S_MAX, nodes / HEARTBEATS_PER_S)

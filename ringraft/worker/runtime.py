@@ -177,6 +177,7 @@ class Worker:
             poll_s=poll_s,
             on_registered=on_registered,
             last_contact_s=clock.monotonic_s(),
+            pace_s=lambda: self._advice().pace_s,
             price={} if cost_per_hour is None else {"cost_per_hour": cost_per_hour, "slots": slots},
         )
         self._renew_s = config.lease_s / RENEWALS_PER_LEASE

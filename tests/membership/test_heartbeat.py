@@ -6,8 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from ringraft.base.clock import ManualClock, SystemClock
+from ringraft.config import load_settings
 from ringraft.membership.base import MemberState, Report
 from ringraft.membership.heartbeat import Leader, Overloaded, Registered, Unreachable, VoterMembership
+from ringraft.membership.pace import HUGE_PACE_S, PACE_S_MAX
 from ringraft.membership.table import Timers
 from ringraft.membership.wire import BadHeartbeat, heartbeat_body
 from ringraft.membership.worker import OVERLOADED_TRIES, WorkerMembership
@@ -341,6 +343,19 @@ async def test_in_a_large_cluster_a_worker_reports_rarely_and_asks_for_other_wor
         assert set(w1.members()) == {*VOTERS, "w1"}
         w1.announce_relay("n2")
         await until(lambda: n1.members()["w1"].relay == "n2")
+
+
+@pytest.mark.parametrize(("nodes", "pace_s"), [(19, 0), (50, 5), (300, 30), (2047, 30), (2048, 60), (8192, 60)])
+async def test_a_voter_tells_workers_the_pace_for_the_size_of_the_cluster(nodes, pace_s):
+    n1 = voter(Net(), "n1", nodes_up=nodes)
+    async with running(n1):
+        assert n1.heartbeat(beat_of("w1"))["pace_s"] == pace_s
+
+
+def test_a_voter_that_expects_the_shorter_pace_suspects_no_worker_of_a_huge_cluster():
+    defaults = load_settings({}, env={}).membership
+    timers = Timers.derive(heartbeat_s=defaults.heartbeat_s, peer_timeout_s=defaults.peer_timeout_s, startup_grace_s=0)
+    assert timers.stretched(PACE_S_MAX).suspect_s > HUGE_PACE_S
 
 
 async def test_a_worker_of_an_earlier_release_gets_all_members_of_a_large_cluster():

@@ -64,7 +64,7 @@ FILTERS = {
     "node_id": Field(NODE_ID, "The node that holds the item's lease, or held it last."),
 }
 GATHER_SHARE = 0.005
-"""A renewal waits for others for at most this share of the workers' heartbeat interval: 150 ms at the longest."""
+"""A renewal waits for others for at most this share of the workers' heartbeat interval: 300 ms at the longest."""
 
 
 async def post(call: Call) -> Reply:

@@ -25,6 +25,8 @@ logger = logging.getLogger(__name__)
 
 REREGISTER_AFTER_S: Final = 40.0
 """After this long without contact the cluster may have removed this node. It is twice the long poll of a claim."""
+REREGISTER_AFTER_PACES: Final = 2
+"""The same in a large cluster, in its intervals. A busy worker renews its leases only once in each."""
 ANNOUNCE_S: Final = 10.0
 WITHDRAW_S: Final = 10.0
 """How long a failed item waits for the cluster to learn that its GPU is withdrawn."""
@@ -49,6 +51,8 @@ class Registration:
     on_registered: Callable[[Mapping[str, Any]], None]
     last_contact_s: float
     """When the cluster last answered. ``worker.orphan_s`` counts from then."""
+    pace_s: Callable[[], float] = lambda: 0.0
+    """Returns the interval to which a large cluster stretches the renewals."""
     price: Mapping[str, float] = field(default_factory=dict)
     """``cost_per_hour`` and ``slots``, if the machine has a price."""
     incarnation: int | None = None
@@ -154,6 +158,6 @@ class Registration:
 
     def note_contact(self, asked_s: float) -> None:
         """Record that the cluster answered a request sent at ``asked_s``. Later requests may have overtaken it."""
-        self.is_due |= asked_s - self._last_asked_s > REREGISTER_AFTER_S
+        self.is_due |= asked_s - self._last_asked_s > max(REREGISTER_AFTER_S, REREGISTER_AFTER_PACES * self.pace_s())
         self._last_asked_s = max(self._last_asked_s, asked_s)
         self.last_contact_s = self.clock.monotonic_s()

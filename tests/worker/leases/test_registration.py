@@ -1,6 +1,7 @@
 """A worker's record of its contact with the cluster."""
 
 from ringraft.base.clock import ManualClock
+from ringraft.membership.pace import HUGE_PACE_S
 from ringraft.worker.leases.registration import REREGISTER_AFTER_S, Registration
 
 
@@ -19,6 +20,15 @@ def test_a_long_poll_that_ends_after_a_renewal_does_not_set_the_last_contact_bac
     assert node.last_contact_s == 20.0
     node.note_contact(18.0 + REREGISTER_AFTER_S)
     assert not node.is_due
+
+
+def test_renewals_at_the_pace_of_a_huge_cluster_cause_no_registration():
+    node = registration(ManualClock())
+    node.pace_s = lambda: HUGE_PACE_S
+    node.note_contact(HUGE_PACE_S + 1)
+    assert not node.is_due
+    node.note_contact(4 * HUGE_PACE_S)
+    assert node.is_due
 
 
 def test_a_worker_that_was_paused_during_a_long_poll_registers_again():
