@@ -9,7 +9,7 @@
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
-machine. All processes have the same priority, and a real worker needs about 100 MB of memory.
+machine. Only light workers have a lower priority than the voters. A real worker needs about 100 MB of memory.
 
 A size works if the slots are busy, and there is no election and no problem. A cluster of under 20 nodes does not space
 its workers' reports out, so its items take more requests.
@@ -26,7 +26,7 @@ import signal
 import tempfile
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ from chaos.live.processes import NodeProcess
 from chaos.live.starters import Interpreters
 from chaos.machine import machine_line
 from ringraft.cli.demo.local_cluster import usable_cpus
+from ringraft.client import ClientError
 
 LIGHT_MAX: Final = 5000
 LIGHT_PER_PROCESS: Final = 1000
@@ -150,6 +151,7 @@ class Run:
             words += [f"--count={min(LIGHT_PER_PROCESS, options.light - first)}", f"--slots={options.slots}"]
             words += [f"--item-s={options.item_s}", f"--ramp-s={options.ramp_s}"]
             words += ["--prints"] if options.prints else []
+            words += ["--no-relay"] if options.no_relay else []
             words += [f"--curve={options.curve}"] if options.curve else []
             self._add_process("bench.fleet.light", words, directory)
         starting = asyncio.Semaphore(usable_cpus())  # More imports at once would take the voters' processors.
@@ -173,8 +175,9 @@ class Run:
         while joined < total:
             await asyncio.sleep(2 + joined / 200)  # A long list costs the voter time.
             self._check_processes()
-            if (count := len(await self._client.get("/peers")) - len(self._cluster.voters)) > joined:
-                joined, grown_s = count, time.monotonic()
+            with suppress(ClientError):  # An overload may pass.
+                if (count := len(await self._client.get("/peers")) - len(self._cluster.voters)) > joined:
+                    joined, grown_s = count, time.monotonic()
             if time.monotonic() - grown_s > JOINING_STALL_S:
                 raise RuntimeError(f"only {joined} of {total} workers have joined: {self._processes[-1].log_tail()}")
             self._progress.update(bar, completed=joined)
@@ -294,6 +297,11 @@ def parse_options() -> argparse.Namespace:
         help="light workers join the running loop over this time; one core cannot start a thousand at once",
     )
     parser.add_argument("--curve", help="the light workers' key exchange; default: what this system's OpenSSL prefers")
+    parser.add_argument(
+        "--no-relay",
+        action="store_true",
+        help="light workers keep no relay connection to a follower, like machines that are not behind NAT",
+    )
     parser.add_argument("--model-kb", type=int, default=20, help="the size of a model")
     parser.add_argument("--league", action="store_true", help="self-play gets an opponent from the default league")
     parser.add_argument("--prints", action="store_true", help="the programs print a line each second")

@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
@@ -49,7 +49,10 @@ from ringraft.worker.attempt.driver import Attempt
 from ringraft.worker.attempt.states import Event, LeaseLost, Notice, Stop
 from ringraft.worker.machine import container
 
-STARTING_AT_ONCE: Final = 16
+NICENESS: Final = 10
+"""On full cores all processes get equal time, so the leader, which needs the most, would be the first to lack it."""
+STARTING_AT_ONCE: Final = 4
+"""A start ends when a voter has accepted the worker, so joining slows down when the cores are full."""
 CONNECTING_AT_ONCE: Final = 32
 """A thousand TLS handshakes in one process would all time out together."""
 NEVER: Final = 1_000_000_000
@@ -106,8 +109,9 @@ class LightAttempt(Attempt):
         spread = game.SPREAD_PERCENT / 100
         duration_s = options.item_s * games / game.GAMES_PER_ITEM * random.uniform(1 - spread, 1 + spread)
         self.begun[node_id] += 1
-        if self.begun[node_id] <= options.slots:
-            duration_s *= random.random()  # As in a fleet that has run for hours, so that no long warm-up is needed.
+        if not options.ramp_s and self.begun[node_id] <= options.slots:
+            # As in a fleet that has run for hours. With items of minutes, the whole ones would then seem to hang.
+            duration_s *= random.random()
         name, end_s = f"{node_id}-{self.token}", time.time() + duration_s
         self._note(f"{name} selfplay {time.time()} {round(1000 * duration_s)}")
         try:
@@ -210,6 +214,7 @@ def _lighten(stack: ExitStack, curve: str | None) -> None:
         "ringraft.worker.runtime.ThreadPoolExecutor": lambda *arguments, **options: threads,
         "ringraft.worker.leases.renewals.read_progress": lambda directory: None,
         "ringraft.worker.files.cache.LOOK_S": LOCAL_CHECK_S,
+        "ringraft.membership.worker.REVIEWS_PER_PACE": 1,
         "ringraft.data.announcer.LOOK_S": LEADER_CHECK_S,
         "ringraft.worker.machine.container.memory": functools.cache(container.memory),
         "ringraft.worker.machine.container.cpus": functools.cache(container.cpus),
@@ -235,6 +240,7 @@ async def _run(options: argparse.Namespace) -> None:
         "worker.allow_code": "true",
         "worker.groups": "never",
         "worker.work_types": "selfplay",
+        "relay.mode": "never" if options.no_relay else "auto",
     }
     settings = load_settings(given, env={})
 
@@ -246,13 +252,22 @@ async def _run(options: argparse.Namespace) -> None:
             enrolment = Enrolment(replace(settings, node=own))
             node = LightNode(await enrolment.begin(), enrolment)
             await node.start()
+            await node._admitted()
         return node
 
     print_ready(options.directory.name, "")
-    nodes = await asyncio.gather(*map(start, range(options.count)))
-    while nodes and os.getppid() == options.end_with_parent:  # noqa: ASYNC110
+    nodes = asyncio.gather(*map(start, range(options.count)))
+    while os.getppid() == options.end_with_parent:
         await asyncio.sleep(1)
+        if nodes.done():
+            nodes.result()  # Raises the error of a failed start.
     os._exit(0)
+
+
+def _lower_priority() -> None:
+    os.nice(NICENESS)
+    with suppress(OSError):  # Linux may share the time by session first, and this process has its own.
+        Path("/proc/self/autogroup").write_text(str(NICENESS))
 
 
 def main() -> None:
@@ -270,8 +285,10 @@ def main() -> None:
     parser.add_argument("--journal", type=Path, required=True)
     parser.add_argument("--curve")
     parser.add_argument("--prints", action="store_true")
+    parser.add_argument("--no-relay", action="store_true")
     LightAttempt.options = parser.parse_args()
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(name)s %(message)s")
+    _lower_priority()
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     gc.set_threshold(20_000, NEVER)  # A pause here would stop all workers, which would then send at once.
