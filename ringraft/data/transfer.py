@@ -205,8 +205,7 @@ class Transfers:
                     errors[peer.url] = str(fault)
         except StoreError as fault:
             errors["this node"] = str(fault)
-        details = "; ".join(f"{who}: {what}" for who, what in errors.items())
-        raise TransferFailed(f"file {sha256} cannot be fetched: {details or 'no node is known'}")
+        raise TransferFailed(f"file {sha256} cannot be fetched: {_causes(errors)}")
 
     async def _fetch_from(self, peers: Sequence[Peer], sha256: str, errors: dict[str, str]) -> int | None:
         """Return the file's size once it is stored, else None. Peers' errors go into ``errors``. Raises StoreError."""
@@ -314,8 +313,8 @@ class Transfers:
         voters = await self._upload_to_voters(sha256, self._copies, errors, ends_s, Wishes(renames=name is not None))
         have = [peer.url for peer in voters]
         if not have and self._copies and needs_other:
-            details = "; ".join(f"{url}: {why}" for url, why in errors.items())
-            raise TransferFailed(f"no other node accepted a copy of file {sha256}: {details or 'no other voter is up'}")
+            causes = _causes(errors) if errors else "no other voter is up"
+            raise TransferFailed(f"no other node accepted a copy of file {sha256}: {causes}")
         if name is not None:
             others = [peer for peer in self._holders(sha256) if peer.url not in have]
             with contextlib.suppress(TimeoutError):
@@ -353,8 +352,7 @@ class Transfers:
             # A voter that has failed to pass the file on may be gone, and then its copy does not count.
             copies = len(await self._upload_to_voters(sha256, self._copies, errors, ends_s))
         if not copies and not self.is_durable:
-            details = "; ".join(f"{url}: {why}" for url, why in errors.items())
-            raise TransferFailed(f"file {sha256} cannot be uploaded to any node: {details or 'no node is known'}")
+            raise TransferFailed(f"file {sha256} cannot be uploaded to any node: {_causes(errors)}")
         if copies < self._copies:
             log.info("a file has fewer copies than configured action=copies_lack sha256=%s copies=%d", sha256, copies)
         if not self.is_durable:
@@ -530,6 +528,14 @@ def _unique(peers: Sequence[Peer]) -> list[Peer]:
     for peer in peers:
         found.setdefault(peer.url, peer)
     return list(found.values())
+
+
+def _causes(errors: Mapping[str, str]) -> str:
+    """Each cause once, after the nodes that gave it."""
+    nodes_by_cause: dict[str, list[str]] = {}
+    for node, cause in errors.items():
+        nodes_by_cause.setdefault(cause, []).append(node)
+    return "; ".join(f"{', '.join(nodes)}: {cause}" for cause, nodes in nodes_by_cause.items()) or "no node is known"
 
 
 def _urls(peers: Iterable[Peer]) -> str:

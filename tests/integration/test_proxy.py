@@ -107,13 +107,13 @@ def test_work_goes_on_through_a_killed_leader(tmp_path, body_limit):
 
 
 def test_an_upload_that_cannot_pass_is_a_problem_that_names_the_limit(tmp_path):
-    with behind_nginx(tmp_path, "8k", voters=1) as cluster:
+    with behind_nginx(tmp_path, "8k") as cluster:
         work_id = cluster.add(work_type="t-write")
 
         def stuck():
             return [one for one in cluster.get("n1", "/problems").ok()["items"] if one["kind"] == "items_waiting"]
 
         (problem,) = eventually(stuck)
-        assert work_id in problem["cause"] and "client_max_body_size" in problem["cause"]
+        assert work_id in problem["cause"] and problem["cause"].count("client_max_body_size") == 1
         cluster.post("n1", "/work/cancel", {"work_id": work_id}).ok()
         eventually(lambda: not stuck())
