@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
 import json
 import os
@@ -30,7 +31,7 @@ from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
 from ringraft.data.download import Peer
 from ringraft.data.objects import backups, trial, writer
-from ringraft.data.objects.bucket import Bucket, StoreFault
+from ringraft.data.objects.bucket import Bucket, NoSuchKey, StoreFault
 from ringraft.data.objects.layout import current_folder, file_key, folder_of, parts_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
@@ -690,6 +691,22 @@ async def test_a_bucket_that_keeps_deleted_objects_is_named_until_a_rule_frees_t
     assert await trial.keeps_versions(bucket, now_s + 2 * trial.FREED_WITHIN_S), "the rule was removed"
     status = {"store": one.store.status() | {"keeps_versions": True}, "waiting": 0, "awaits_check": False}
     assert [problem.kind for problem in replication(status)] == ["store_keeps_versions"]
+
+
+async def test_asking_for_a_missing_object_leaves_no_reference_cycle(endpoint):
+    bucket = Bucket(object_store.access(endpoint, fresh("runs/p")))
+
+    def faults():
+        return sum(type(one) is NoSuchKey for one in gc.get_objects())
+
+    gc.collect()
+    gc.disable()
+    try:
+        before = faults()
+        assert await bucket.head("missing") is None
+        assert faults() == before
+    finally:
+        gc.enable()
 
 
 async def test_no_variable_adds_to_the_credentials_of_a_file_or_replaces_the_endpoint(endpoint, monkeypatch):

@@ -87,12 +87,17 @@ class Bucket:
         try:
             yield
         except (BaseError, OSError) as error:
-            is_absent = isinstance(error, FileNotFoundError) and "NoSuchBucket" not in str(error)
-            access, status = access or self.access, re.search(r"status code: (\d{3})", str(error))
-            reason = self._reason(access, str(error), status)
-            fault = (NoSuchKey if is_absent else StoreFault)(f"the object store {access.url} {reason}")
-            fault.status = None if status is None else int(status[1])
-            raise fault from None
+            # A variable with the fault would form a cycle through its traceback (``node/gc.py``).
+            raise self._fault(access or self.access, error) from None
+
+    @classmethod
+    def _fault(cls, access: Access, error: Exception) -> StoreFault:
+        is_absent = isinstance(error, FileNotFoundError) and "NoSuchBucket" not in str(error)
+        status = re.search(r"status code: (\d{3})", str(error))
+        reason = cls._reason(access, str(error), status)
+        fault = (NoSuchKey if is_absent else StoreFault)(f"the object store {access.url} {reason}")
+        fault.status = None if status is None else int(status[1])
+        return fault
 
     @staticmethod
     def _reason(access: Access, error: str, status: re.Match[str] | None) -> str:
