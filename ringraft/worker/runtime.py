@@ -209,6 +209,7 @@ class Worker:
             releases=(lambda wanted_bytes: shared_inputs.retire_unused(), windows.release),
             disk_releases=(bundles.release,),
             last_releases=(trainer_states.release, partial(bundles.release, keeps_newest=False)),
+            pace_s=lambda: self._advice().pace_s,
         )
         return Services(
             cluster=client,

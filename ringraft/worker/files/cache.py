@@ -20,6 +20,7 @@ from typing import Any, Final
 from ringraft.base.clock import wall_s
 from ringraft.data.files import Files
 from ringraft.data.store import IDLE_S
+from ringraft.membership.pace import PACE_S_MAX
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +37,8 @@ REST_FACTOR: Final = 20
 SMALL_BYTES: Final = 16 << 20
 SMALL_FILES_KEPT: Final = 2000
 """With an object store, a worker keeps this many idle small files. The leader tracks every file on every worker."""
+SMALL_FILES_KEPT_IN_FLEET: Final = 200
+"""The same from 300 nodes on. A thousand workers with ``SMALL_FILES_KEPT`` would fill the leader's catalog."""
 
 Release = Callable[[float], None]
 """Gives up about this many bytes of unused links and copies."""
@@ -48,13 +51,15 @@ class Cache:
         self, files: Files, *, limit_bytes: int | None, spare_bytes: int, free_bytes_min: int, is_voter: bool,
         directories: Sequence[Path] = (), releases: Sequence[Release] = (),
         disk_releases: Sequence[Release] = (), last_releases: Sequence[Release] = (),
+        pace_s: Callable[[], float] = lambda: 0.0,
     ) -> None:  # fmt: skip
         """Below ``free_bytes_min`` the worker would stop claiming. The copies in ``directories`` count too.
 
         ``releases`` serve the limit and the headroom, and ``disk_releases`` only the headroom. ``last_releases`` give
         up what the next item probably needs, so they are called only when a write or a claim would be refused.
 
-        A voter's cache has only those of its files that are in the object store.
+        A voter's cache has only those of its files that are in the object store. ``pace_s`` returns the interval of the
+        workers' reports, which tells the size of the cluster.
         """
         self._files, self._store = files, files.store
         self._limit_bytes = math.inf if limit_bytes is None else limit_bytes
@@ -62,6 +67,7 @@ class Cache:
         self._directories, self._releases = directories, releases
         self._disk_releases = disk_releases
         self._last_releases = last_releases
+        self._pace_s = pace_s
         disk = os.statvfs(self._store.root)
         self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
         self._claims_need_bytes = free_bytes_min - self._store.free_bytes_min
@@ -84,7 +90,7 @@ class Cache:
             try:
                 if self._is_stale or self._is_over(0, self._headroom_bytes):
                     await asyncio.to_thread(self._trim, 0, self._headroom_bytes)
-                if self._files.has_store and self._stored >= SMALL_FILES_KEPT // 2:
+                if self._files.has_store and self._stored >= self._small_files_kept() // 2:
                     await asyncio.to_thread(self.thin_out)
             except OSError as error:
                 logger.warning("cannot evict files action=evict_failed error=%s", error)
@@ -107,11 +113,14 @@ class Cache:
         self._stored += 1
 
     def thin_out(self) -> None:
-        """Evict the idle small files beyond ``SMALL_FILES_KEPT``. Millions of them fit a disk, but not the leader."""
+        """Evict the idle small files but the newest. Millions of them fit a disk, but not the leader."""
         with self._lock:
             self._stored, idle_s = 0, wall_s() - IDLE_S
             small = [one for one in self._list() if one[0] < idle_s and one[1] < SMALL_BYTES]
-            self._evict(small[:-SMALL_FILES_KEPT], math.inf)
+            self._evict(small[: -self._small_files_kept()], math.inf)
+
+    def _small_files_kept(self) -> int:
+        return SMALL_FILES_KEPT_IN_FLEET if self._pace_s() >= PACE_S_MAX else SMALL_FILES_KEPT
 
     def offered_bytes(self) -> int:
         room = self._store.room_bytes()

@@ -8,6 +8,7 @@ import pytest
 
 from ringraft.data.files import Files
 from ringraft.data.store import Store
+from ringraft.membership.pace import pace_s
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.staging import Staging
 
@@ -68,10 +69,11 @@ def test_a_file_from_before_the_start_goes_only_once_the_leader_has_judged_it(wo
     assert not worker.store.has(old)
 
 
-def test_only_the_newest_of_the_idle_small_files_stay(tmp_path, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.files.cache.SMALL_FILES_KEPT", 2)
+@pytest.mark.parametrize(("nodes", "limit"), [(299, "SMALL_FILES_KEPT"), (300, "SMALL_FILES_KEPT_IN_FLEET")])
+def test_only_the_newest_of_the_idle_small_files_stay(tmp_path, monkeypatch, nodes, limit):
+    monkeypatch.setattr(f"ringraft.worker.files.cache.{limit}", 2)
     monkeypatch.setattr("ringraft.worker.files.cache.SMALL_BYTES", 301)
-    worker = Worker(tmp_path, limit_bytes=None)
+    worker = Worker(tmp_path, limit_bytes=None, pace_s=lambda: pace_s(nodes))
     model = worker.store.put([bytes(400)], 400, "model").sha256
     os.utime(worker.store.path(model), (0, 0))
     names = [worker.put(age_s=7200) for _ in range(4)] + [worker.put() for _ in range(3)]
