@@ -5,7 +5,7 @@
     python -m bench.fleet --duration-s 600 --tuning-s 40 --hang-percent 1
     python -m bench.fleet --duration-s 600 --league
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
-    python -m bench.fleet --workers 2 --light 1998 --slots 1 --item-s 300 --ramp-s 150 --curve X25519
+    python -m bench.fleet --workers 2 --light 4998 --slots 1 --item-s 900 --ramp-s 600 --curve X25519 --no-relay
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
