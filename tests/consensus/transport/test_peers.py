@@ -70,6 +70,12 @@ class RecordingListener:
         raise error
 
 
+async def stop_listening(runner: web.AppRunner) -> None:
+    """Peers dial again as soon as a link closes, and asyncio leaks a connection that arrives as its server closes."""
+    for site in runner.sites:
+        await site.stop()
+
+
 class LinkServer:
     """One node's links, and the HTTP server that accepts connections for them."""
 
@@ -87,6 +93,7 @@ class LinkServer:
         return self
 
     async def stop(self) -> None:
+        await stop_listening(self.runner)
         await self.links.stop()
         await self.runner.cleanup()
 
@@ -627,6 +634,7 @@ class RealNode:
         await self.consensus.start()
 
     async def stop(self) -> None:
+        await stop_listening(self.runner)
         await self.consensus.stop()
         await self.runner.cleanup()
 
