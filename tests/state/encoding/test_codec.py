@@ -265,6 +265,8 @@ EVERY_OP_SINCE_10 = (
     ops.ExcludeMatch("nim_2p", "gauntlet-1", "ada", "why"),
     ops.IncludeResults("nim_2p", ResultSelection(node="w7"), "ada"),
 )
+"""The commands that version 10 introduced or gave a new field."""
+EVERY_OP_SINCE_11 = ()
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -281,7 +283,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 
 def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
-    every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8 + EVERY_OP_SINCE_9 + EVERY_OP_SINCE_10
+    every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8 + EVERY_OP_SINCE_9 + EVERY_OP_SINCE_10 + EVERY_OP_SINCE_11
     assert {type(op) for op in every} == set(OPS.values())
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
     assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)
@@ -345,6 +347,13 @@ def test_commands_of_version_8_are_as_they_were_written(request: pytest.FixtureR
 def test_commands_of_version_9_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_9)
     stored = golden("entry_commands_v9.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
+
+
+def test_commands_of_version_10_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_10)
+    stored = golden("entry_commands_v10.msgpack", encode_entry(entry), request)
     assert decode_entry(stored) == entry
     assert encode_entry(entry) == stored
 
@@ -529,7 +538,7 @@ def every_record_since_7(version: int) -> StateMachine:
     return machine
 
 
-@pytest.mark.parametrize("version", [7, 8, 9])
+@pytest.mark.parametrize("version", [7, 8, 9, 10])
 def test_snapshot_and_archived_items_since_version_7_are_read_and_written(version, request, monkeypatch):
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(version)
