@@ -29,13 +29,14 @@ from ringraft.base.schema import (
     shown,
 )
 from ringraft.games import command as commands
-from ringraft.games import document
+from ringraft.games import document, releases
 from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
+from ringraft.state.training.releases import FIRST_WITH_GAMES
 from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.process import stopping
 
@@ -50,8 +51,6 @@ AGENT_CHARS_MAX: Final = 80
 BOARDS_MAX: Final = 32
 BOARD_CHARS_MAX: Final = ID_CHARS_MAX - len("_2p")
 """Maximum length of ``GAME.BOARD``, so that the name of each of its variants is an id."""
-RELEASE_6_VERSION: Final = 10
-"""The command version of release 0.6."""
 FAULTS_MAX: Final = 50
 """Maximum number of validation errors that are reported together."""
 
@@ -274,8 +273,8 @@ class Manifest:
     setup_files: tuple[str, ...] = ()
     """The files and directories that the setup depends on. Empty means the whole bundle."""
     setup_secrets: tuple[str, ...] = ()
-    has_new_fields: bool = False
-    """Whether it has a field or placeholder that workers of release 0.2 refuse."""
+    oldest_release: int = FIRST_WITH_GAMES
+    """The oldest release whose workers can read it."""
     loop: Mapping[str, Any] | None = None
     """Defaults for the fields of its loops. None without that section."""
     boards: Mapping[str, Board] = field(default_factory=dict)
@@ -301,7 +300,7 @@ class Manifest:
 
     @property
     def has_first_game(self) -> bool:
-        """Whether its match command names ``{first_game}``, which workers of release 0.5 refuse."""
+        """Whether its match command names ``{first_game}``."""
         command = self.stages["match"].command if "match" in self.stages else ()
         return any("first_game" in commands.placeholders(argument) for argument in command)
 
@@ -310,13 +309,6 @@ class Manifest:
         """The stages that take an opponent from a loop's league."""
         stages = (name for name in LEAGUE_STAGES if name in self.stages)
         return tuple(name for name in stages if "opponent" in self.stages[name].placeholders)
-
-    @property
-    def needs_release_6(self) -> bool:
-        """Whether it has a field, a placeholder or a loop's setting that workers of release 0.5 refuse."""
-        has_new_setting = any(SETTINGS[name].since >= RELEASE_6_VERSION for name in self.loop or ())
-        has_simulations = any(stage.simulations for stage in self.stages.values())
-        return has_new_setting or has_simulations or bool(self.opponent_stages)
 
     @property
     def has_state(self) -> bool:
@@ -371,7 +363,7 @@ def parse(data: bytes) -> Manifest:
         gate=fields.get("gate", True),
         setup_files=tuple(fields.get("setup_files", ())),
         setup_secrets=tuple(fields.get("setup_secrets", ())),
-        has_new_fields=_has_new_fields(fields),
+        oldest_release=releases.oldest_release(_features(root, fields)),
         loop=fields.get("loop", {}) if "loop" in root else None,
         boards={name: _board(values) for name, values in fields.get("boards", {}).items()},
     )
@@ -384,14 +376,14 @@ def _board(values: Mapping[str, Value]) -> Board:
     )
 
 
-def _has_new_fields(game: Mapping[str, Any]) -> bool:
-    train = _command(game["train"]["command"]) if "train" in game else ()
-    names = {name for argument in train for name in commands.placeholders(argument)}
-    return (
-        not game.keys().isdisjoint(("gate", "setup_files", "setup_secrets"))
-        or "data" in _map_at(game, "selfplay")
-        or not names.isdisjoint(("state", "files_list", *TOTALS))
-    )
+def _features(root: Mapping[str, Value], game: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the fields and placeholders that a valid game.yaml uses. ``root`` also has the fields that are empty."""
+    yield from root
+    for section in ("loop", *PLACEHOLDERS):
+        yield from (f"{section}.{name}" for name in _map_at(root, section))
+    for stage in PLACEHOLDERS.keys() & game.keys():
+        for argument in _command(game[stage]["command"]):
+            yield from (f"{stage}.{{{name}}}" for name in commands.placeholders(argument))
 
 
 def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stage:

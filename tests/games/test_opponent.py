@@ -28,7 +28,7 @@ def parse(**fields):
 )
 def test_only_a_stage_that_asks_for_it_has_an_opponent(fields, stages, is_new):
     game = parse(**fields)
-    assert (game.opponent_stages, game.needs_release_6) == (stages, is_new)
+    assert (game.opponent_stages, game.oldest_release == 6) == (stages, is_new)
 
 
 @pytest.mark.parametrize(

@@ -122,12 +122,20 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
         for work_type, name in STAGE_NAMES.items()
         if (stage := game.stages.get(name)) is not None and stage.grace_s is not None
     )
-    return AddGame(
-        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces,
-        game.has_state, game.has_new_fields, game.loop is not None, tuple(game.boards), game.has_first_game,
-        needs_release_6=game.needs_release_6,
+    op = AddGame(
+        name=game.name,
+        bundle=bytes.fromhex(sha256),
+        agents=game.agents,
+        stages=stages,
+        description=game_catalog.description(game),
+        by=principal.name,
+        graces=graces,
+        has_state=game.has_state,
+        boards=tuple(game.boards),
+        has_first_game=game.has_first_game,
         trainer_plays=game.trainer_plays,
-    )  # fmt: skip
+    )
+    return op.needing(game.oldest_release)
 
 
 def _variants(name: str, boards: Iterable[str], players: tuple[int, ...]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, NewItem, Op, Since, StoredTotals, WindowSize, command
@@ -449,6 +450,20 @@ class AddGame(Op):
     has_first_game: Annotated[bool, Since(10)] = False
     trainer_plays: Annotated[bool, Since(10, is_hint=True)] = False
     needs_release_6: Annotated[bool, Since(10)] = False
+    needs_release: Annotated[int, Since(11)] = 0
+
+    def needing(self, release: int) -> AddGame:
+        """Return the command for a game that no earlier release can run (``GameRecord.oldest_release``).
+
+        Up to 6, the number is stored as a flag, which the voters of that release know.
+        """
+        return replace(
+            self,
+            has_new_fields=release >= 3,
+            has_loop_section=release == 5,
+            needs_release_6=release == 6,
+            needs_release=release if release > 6 else 0,
+        )
 
 
 @command("remove_game", since=6, is_keyed=True)

@@ -22,15 +22,12 @@ from ringraft.state.training.boards import game_named, game_of_variant, register
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.records import GameRecord, Offers, TrainingTables
+from ringraft.state.training.releases import FIRST_WITH_OWN_GAMES, FIRST_WITH_STATES, release_of
 
 GAMES_SINCE = 6
 """The command version that introduced registered games."""
 STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cmaes"})
 """The work types that a game's bundle runs."""
-RELEASES_WITHOUT_LOOP_SECTION = ("0.1.", "0.2.", "0.3.", "0.4.")
-"""Their workers refuse a game.yaml that has ``loop``."""
-RELEASES_WITHOUT_BOARDS = (*RELEASES_WITHOUT_LOOP_SECTION, "0.5.")
-"""Their workers refuse a game.yaml that has ``boards``, ``{first_game}``, a league or a newer setting."""
 OPEN_SPIEL = "open_spiel/"
 TRAINING = "training"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
@@ -102,24 +99,28 @@ def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str 
 def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
     """Whether a node (lower-case id) runs a release that lacks something that the item's game uses."""
     node = tables.nodes.get(node_id)
-    if node is None or not node.version.startswith(RELEASES_WITHOUT_BOARDS):
+    release = None if node is None else release_of(node.version)
+    if node is None or release is None or release >= release_needed(tables, shape):
         return False
-    work_type, name = shape.work_type, game_name(shape.variant)
-    own_games = offer_of(node.games).names(work_type)
-    if work_type != "plan" and (work_type not in STAGE_TYPES or own_games is None or name in own_games):
-        return False  # A declared executor does not read the game.
-    game = game_named(tables, name)
-    if game is not None and work_type != "plan":
-        if game.is_too_new_for_release_5:
-            return True
-        if game.trainer_plays and work_type == TRAINING:
-            return True
-        if game.has_loop_section and node.version.startswith(RELEASES_WITHOUT_LOOP_SECTION):
-            return True
-    if not node.version.startswith(UNNAMED_GAMES_RELEASES):
-        return False
-    is_new = game is not None and (game.has_state or game.has_new_fields or game.has_directory_models)
-    return is_new or state_needed(shape.requirements) is not None
+    if shape.work_type == "plan":
+        return True
+    own_games = offer_of(node.games).names(shape.work_type)
+    # A declared executor does not read the game.
+    return shape.work_type in STAGE_TYPES and own_games is not None and game_name(shape.variant) not in own_games
+
+
+def release_needed(tables: TrainingTables, shape: ShapeKey) -> int:
+    """Return the oldest release whose workers can run such items, or 0 if any can."""
+    game = game_named(tables, game_name(shape.variant))
+    needed = 0 if game is None else game.oldest_release
+    if game is not None and game.trainer_plays and shape.work_type == TRAINING:
+        needed = max(needed, FIRST_WITH_OWN_GAMES)
+    if game is not None and shape.work_type == "plan":
+        # A plan does not read game.yaml, but its items may need a state or a directory.
+        needed = FIRST_WITH_STATES if game.has_state or game.has_new_fields or game.has_directory_models else 0
+    if needed < FIRST_WITH_STATES and state_needed(shape.requirements) is not None:
+        return FIRST_WITH_STATES
+    return needed
 
 
 def states_needed(tables: TrainingTables, shape: ShapeKey) -> StateKey | None:

@@ -752,9 +752,8 @@ class GameRecord(Stored):
     has_state: Annotated[bool, Since(7)] = False
     """Whether each training leaves a directory to the next."""
     has_new_fields: Annotated[bool, Since(7)] = False
-    """Whether workers of release 0.2 cannot read its game.yaml."""
     has_directory_models: Annotated[bool, Since(7)] = False
-    """Whether a training of any version left a directory as its model, which those workers cannot unpack."""
+    """Whether a training of any version left a directory as its model, which workers of 0.2 cannot unpack."""
     restored_wall_ms: Annotated[int | None, Since(8)] = None
     """When an earlier version was last restored. The items that loops and campaigns had then follow the game."""
     has_loop_section: Annotated[bool, Since(9)] = False
@@ -765,11 +764,21 @@ class GameRecord(Stored):
     trainer_plays: Annotated[bool, Since(10)] = False
     """Whether its trainings need no games. Workers of release 0.5 would fail them for lack of any."""
     needs_release_6: Annotated[bool, Since(10)] = False
-    """Whether its game.yaml has anything else that workers of release 0.5 refuse."""
+    needs_release: Annotated[int, Since(11)] = 0
+    """Read ``oldest_release`` instead of this, ``needs_release_6``, ``has_loop_section`` or ``has_new_fields``."""
 
     @property
-    def is_too_new_for_release_5(self) -> bool:
-        return bool(self.boards) or self.has_first_game or self.needs_release_6
+    def oldest_release(self) -> int:
+        """The oldest release whose workers can run the game: 6 stands for 0.6. Up to 6, it is stored as flags."""
+        if self.needs_release:
+            return self.needs_release
+        if self.needs_release_6 or self.boards or self.has_first_game:
+            return 6
+        if self.has_loop_section:
+            return 5
+        if self.has_new_fields or self.has_state or self.has_directory_models:
+            return 3
+        return 0
 
 
 @stored("game_history", key=lambda one: one.name, since=8)

@@ -53,8 +53,9 @@ from ringraft.state.records import (
 )
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import class_of, competing, shape_of, unmet_campaigns
-from ringraft.state.training.games import state_holder
+from ringraft.state.training.games import release_needed, state_holder
 from ringraft.state.training.loops import HELD_WALL_MS, loop_of, why_delayed
+from ringraft.state.training.releases import FIRST_WITH_STATES
 from ringraft.state.view import rfc3339
 
 POSITION_SCAN_MAX = 10_000
@@ -310,13 +311,10 @@ def _worker_reasons(
         yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
     elif TOO_OLD in codes and not codes & TEMPORARY:
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
-        game = tables.games.get(new.game[0]) if new.game else None
-        release = "0.5" if game is not None and game.has_loop_section else "0.3"
-        if game is not None and (game.trainer_plays or game.is_too_new_for_release_5):
-            release = "0.6"
+        release = max(FIRST_WITH_STATES, release_needed(tables, one.spec.shape))
         yield (
             "NoMatchingWorker",
-            f"{'its game' if new.game else 'it'} needs release {release} or later: upgrade {_listed(older)}",
+            f"{'its game' if new.game else 'it'} needs release 0.{release} or later: upgrade {_listed(older)}",
         )
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"

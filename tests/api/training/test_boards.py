@@ -165,3 +165,16 @@ async def test_a_worker_that_cannot_read_boards_gets_no_item_of_the_game(api, ad
     assert (claimed.get("work") is not None) == gets_it
     if not gets_it:
         assert "needs release 0.6" in str(await ok(api.get(f"/work/why/{added['work_id']}")))
+
+
+@pytest.mark.parametrize(("version", "gets_it"), [("0.6.0", False), ("0.7.0.dev0", True), ("0.10.1", True)])
+async def test_a_worker_gets_no_item_of_a_game_that_needs_a_later_release(api, add, monkeypatch, version, gets_it):
+    monkeypatch.setattr("ringraft.games.releases.oldest_release", lambda features: 7)
+    await add(BOTH)
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["selfplay"], "version": version}
+    await ok(api.post("/nodes/register", worker | {"games": {"selfplay": ["hex8"]}, "allow_code": True}))
+    added = await ok(api.post("/work/add", {"work_type": "selfplay", "board_type": "discs.hex7"}))
+    claimed = await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["selfplay"]}))
+    assert (claimed.get("work") is not None) == gets_it
+    if not gets_it:
+        assert "needs release 0.7" in str(await ok(api.get(f"/work/why/{added['work_id']}")))

@@ -266,7 +266,7 @@ EVERY_OP_SINCE_10 = (
     ops.IncludeResults("nim_2p", ResultSelection(node="w7"), "ada"),
 )
 """The commands that version 10 introduced or gave a new field."""
-EVERY_OP_SINCE_11 = ()
+EVERY_OP_SINCE_11 = (ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", needs_release=7),)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:

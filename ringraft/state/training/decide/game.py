@@ -49,6 +49,7 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         boards=op.boards,
         has_first_game=op.has_first_game,
         needs_release_6=op.needs_release_6,
+        needs_release=op.needs_release,
         trainer_plays=op.trainer_plays,
     )
     faults, lifted = after_new_version(tables, op.name)
