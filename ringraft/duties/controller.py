@@ -20,6 +20,7 @@ LOOK_S: Final = 1.0
 """The time between two rounds when nothing happens, which bounds how late a wait ends."""
 WAKING_EVENTS: Final = frozenset(
     {"WORK_UNBLOCKED", "WORK_FAILED", "TRAINING_COMPLETE", "LOOP_STARTED", "LOOP_RESUMED", "WORK_TYPE_RESUMED"}
+    | {"GAME_ADDED", "GAME_RESTORED"}
 )
 
 

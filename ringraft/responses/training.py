@@ -338,6 +338,7 @@ class GameRestored(TypedDict):
     loops: list[str]
     """The game's unfinished loops, whose items run this version from now on."""
     dry_run: bool
+    warnings: NotRequired[list[str]]
 
 
 class GameRemoved(TypedDict):

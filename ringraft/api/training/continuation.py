@@ -20,6 +20,7 @@ from ringraft.state.training.boards import share_boards
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.change import differences
+from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.changes import original
 from ringraft.training.history.experiments import params_of
@@ -62,7 +63,10 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
         kept.pop("games_from", None)  # Games do not pass between variants.
     filled = with_defaults(kept, body)
     if "params" in kept:
-        replaced = {*body, *game_catalog.of_config(tables, body).fixed_params}
+        game = game_catalog.of_config(tables, body)
+        replaced = {*body, *game.fixed_params}
+        if game.source == BUNDLE:
+            replaced |= params_of(kept).keys() - game.params.keys()  # A later version has dropped these.
         params = {name: value for name, value in params_of(kept).items() if name not in replaced}
         filled["params"] = params | params_of(body)
     return filled

@@ -29,15 +29,16 @@ from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestor
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
-from ringraft.state.records import FAILED, ItemSpec
+from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import BOARD_SEPARATOR, game_named, registered_name
 from ringraft.state.training.datasets import SEPARATOR, has_games
-from ringraft.state.training.decide.game import VERSIONS_KEPT, restoring
+from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
 from ringraft.state.training.games import loops_of, versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
+from ringraft.training.controller.versions import check as check_version
 
 ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True)})
 NAMED = {"name": Field(ID, "The game. To read it, one of its boards or variants will do.")}
@@ -74,12 +75,21 @@ async def add(call: Call) -> GameAdded:
     op = registration(game, sha256, call.principal)
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
+    of_work = _check_work(call.node.replica.machine.tables, as_record(op, version=0, wall_ms=0))
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
-    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning) + of_boards
+    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning) + of_boards + of_work
     newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
+
+
+def _check_work(tables: Tables, version: GameRecord) -> list[str]:
+    """Return the warnings for the game's loops, campaigns and schedules. Raises Problem if one cannot follow."""
+    verdict = check_version(tables, version)
+    if verdict.refusal is not None:
+        raise Problem("conflict", verdict.refusal)
+    return verdict.warnings
 
 
 async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
@@ -234,13 +244,19 @@ async def restore(call: Call) -> GameRestored:
     """Make a kept version the current one."""
     name = _whole_game(call)
     op = RestoreGame(name, call.body["version"], call.principal.name)
-    if not call.body.get("dry_run"):
-        return cast(GameRestored, await commit(call, call.command(RESTORED, op, {**call.body, "name": name}), RESTORED))
-    await at_leader(call, Consistency.LINEARIZABLE)
-    found = restoring(call.node.replica.machine.tables, op)
+    is_dry_run = call.body.get("dry_run")
+    await at_leader(call, Consistency.LINEARIZABLE if is_dry_run else Consistency.LEADER)
+    tables = call.node.replica.machine.tables
+    version = next((kept for kept in versions_of(tables, name) if kept.version == op.version), None)
+    warnings = [] if version is None else _check_work(tables, version)
+    if not is_dry_run:
+        command = call.command(RESTORED, op, {**call.body, "name": name})
+        restored: GameRestored = await commit(call, command, RESTORED)
+        return {**restored, "warnings": warnings}
+    found = restoring(tables, op)
     if isinstance(found, Rejected):
         raise problem_from_rejection(found)
-    return {**found, "dry_run": True}
+    return {**found, "dry_run": True, "warnings": warnings}
 
 
 async def versions(call: Call) -> Items[GameVersion]:
@@ -310,7 +326,7 @@ def routes() -> list[Route]:
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True, body=ADD,
               body_example={"bundle": "0f" * 32},
               doc="The bundle is a file in the content store with `game.yaml` at its top. `ringraft game add` packs, "
-                  "uploads and registers a directory."),
+                  "uploads and registers a directory. Refused while a loop, campaign or schedule could not run on it."),
         Route("GET", "/games", games, (Role.READER,), "List registered and built-in games", "training",
               answers=[Answer(200, "A page, sorted by name.", Page[Game])],
               query={**PAGING, "cursor": Field(ID, "`next_cursor` from the previous page.", refers=True)},
@@ -324,7 +340,7 @@ def routes() -> list[Route]:
               doc=f"Besides the current version, the {VERSIONS_KEPT} that were replaced last are kept."),
         Route("POST", "/games/{name}/restore", restore, (Role.DEVELOPER,), "Restore a version of a game", "training",
               answers=[Answer(200, "The version is the current one, under its own number.", GameRestored)],
-              problems=("not_found", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
+              problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
               body=RESTORE, body_example={"version": 1},
               doc="New items use it, and so do the waiting items of loops and campaigns. Running attempts go on."),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",

@@ -6,7 +6,7 @@ ago, and is read from the archive like any plan.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
@@ -22,18 +22,18 @@ from ringraft.api.training.loop_names import LOOP, UNFINISHED, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import Anything, Checker, Fault, Field, Integer, Object
-from ringraft.games.arguments import GAMES_MAX
+from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
+from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
-from ringraft.state.model import Origin, Purpose
+from ringraft.state.model import Command, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, LoopRecord, StopCause
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, PAUSED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import BOARD_SEPARATOR
+from ringraft.state.training.boards import BOARD_SEPARATOR, game_of_variant
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
@@ -41,10 +41,13 @@ from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.loops import CONTROLLER_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
+from ringraft.training.catalog import BUNDLE
+from ringraft.training.controller import versions
 from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
+from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
 from ringraft.training.planners import loop
@@ -57,12 +60,16 @@ KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
 CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
 FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
 NAMED = {"id": LOOP}
+REMOVE_PARAMS = "remove_params"
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
     {
         **NAMED,
         **dict.fromkeys(CHANGEABLE, AS_AT_START),
         "window_games": replace(AS_AT_START, always_valid=CHANGEABLE["window_games"].type),
+        REMOVE_PARAMS: Field(
+            Array(String(256, 1), PARAMS_MAX, 1), "Parameters that go back to the game's defaults.", refers=True
+        ),
     },
     refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
@@ -169,6 +176,7 @@ class Loops(plans.Plans):
             name = id_of(call.node.replica.machine.tables, call.body["id"], usable=usable)
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
+            await _follow_version(call, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
         answer: LoopChanged = await commit(call, command, verb)
         record = call.node.replica.machine.tables.loops.get(name)
@@ -224,6 +232,9 @@ class Loops(plans.Plans):
         answer: LoopChanged = await commit(call, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
         warnings = self._warnings(call, config)
+        had = settings_of(record).params or {}
+        if unset := [shown(key) for key in call.body.get(REMOVE_PARAMS, ()) if key not in had]:
+            warnings.append(f"the loop did not set {', '.join(unset)}; its parameters were {', '.join(had) or 'none'}")
         if over_budget is not None:
             warnings = [f"the loop cannot run, because {over_budget}; give a higher budget", *warnings]
         return {**answer, "config": record.key, "is_resumed": is_resumed, "warnings": warnings}
@@ -233,15 +244,23 @@ class Loops(plans.Plans):
         given, before = {key: value for key, value in body.items() if key != "id"}, config_of(record)
         if not given:
             raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
+        removed = given.pop(REMOVE_PARAMS, ())
         if faults := CHANGES.faults(given):
             raise problem_from_faults(faults)
         given = _with_league(tables, before["board_type"], record.key, given, given)
         asked = {key: value for key, value in before.items() if key in KIND.body.fields}
         if not given.keys().isdisjoint(WINDOWS):
             asked = {key: value for key, value in asked.items() if key not in WINDOWS}
-        params = {key: value for key, value in asked.get("params", {}).items() if key not in given}
-        asked |= given | ({"params": params | given.get("params", {})} if "params" in asked else {})
+        game = game_catalog.of_config(tables, before)
+        params = _kept_params(params_of(before), given, removed)
+        # A version of the game may have dropped a parameter. It stays, because a restore may bring it back.
+        ignored = {key: value for key, value in params.items() if game.source == BUNDLE and key not in game.params}
+        asked |= given
+        if "params" in asked:
+            asked["params"] = {key: params[key] for key in params if key not in ignored} | params_of(given)
         config = self._config(tables, asked["board_type"], asked)
+        if ignored:
+            config["params"] = dict(sorted((ignored | params_of(config)).items()))
         if Game.of(config).description.variant(config) != record.class_key:
             message = f"would change the rules of {record.class_key}; start another loop for them"
             raise problem_from_faults([Fault("/params", message)])
@@ -284,6 +303,27 @@ class Loops(plans.Plans):
         return next(
             (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
         )
+
+
+async def _follow_version(call: Call, loop_id: str) -> None:
+    """Fit a paused or failed loop to its game's current version. Raises Problem if it cannot run on that."""
+    tables = call.node.replica.machine.tables
+    record = tables.loops.get(loop_id)
+    if record is None or record.state not in (PAUSED, FAILED):
+        return
+    game = game_of_variant(tables, record.class_key)
+    if game is not None and (obstacle := versions.obstacle_of(tables, record, game)):
+        raise Problem("conflict", f"{obstacle}; ringraft game versions {game.name} lists those that can be restored")
+    if (change := versions.follow(tables, record)) is not None:
+        await commit(call, Command(change))
+
+
+def _kept_params(params: Mapping[str, Any], given: Body, removed: Sequence[str]) -> Body:
+    """Return those of a loop's parameters that a request neither removes nor gives as a setting. Raises Problem."""
+    if both := sorted(params_of(given).keys() & removed):
+        message = f"has {shown(both[0])}, which params sets; leave it out of one of them"
+        raise problem_from_faults([Fault(f"/{REMOVE_PARAMS}", message)])
+    return {name: value for name, value in params.items() if name not in given and name not in removed}
 
 
 def _check_version(tables: Tables, request: Body) -> None:

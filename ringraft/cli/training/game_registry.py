@@ -115,6 +115,12 @@ async def _own_first(games: Games) -> Answer:
     return {"items": sorted(await games.all(), key=lambda row: row["bundle"] is None)}
 
 
+async def _restore(games: Games, name: str, version: int, *, dry_run: bool) -> Answer:
+    restored = await games.restore(name, version, dry_run=dry_run)
+    warn(restored.get("warnings", []))
+    return restored
+
+
 def _restored(done: Answer) -> str:
     game = f"{done['name']} version {done['version']}"
     if done["status"] == "current":
@@ -143,7 +149,7 @@ COMMANDS: Final = (
                   example="game show nim", options=[NAME]),
     commands.read("versions", listed(Games.versions, is_paged=False), "List the versions of a game that are kept.",
                   VERSIONS, example="game versions nim", options=[NAME]),
-    commands.write("restore", Games.restore, "Make an earlier version of a game the current one.\n\nLoops and "
+    commands.write("restore", _restore, "Make an earlier version of a game the current one.\n\nLoops and "
                    "campaigns use it for every item that has not started. Requires the developer role.", _restored,
                    example="game restore nim 3", options=RESTORE),
     commands.write("remove", Games.remove, "Remove a registered game.\n\nIts queued items still run, and its models "

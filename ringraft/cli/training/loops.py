@@ -393,7 +393,8 @@ commands.write("resume", Loops.resume, "Continue a paused or failed loop, with i
     help=with_examples(
         f"Change the settings of a loop.\n\nThey are those of start, except {_fixed_settings()}. "
         "games_from=null lets the loop play its own games. New params are merged into the "
-        "loop's. Items that exist keep their settings.",
+        "loop's, and remove_params takes some out. Items that exist keep their settings.",
+        f"loop set {EXAMPLE_RUN} 'remove_params=[\"visits\"]'",
         f"loop set {EXAMPLE_RUN} window_games=1000000 'params={{\"visits\": 600}}'",
     ),
 )

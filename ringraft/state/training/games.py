@@ -20,7 +20,7 @@ from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAM
 from ringraft.state.training.boards import game_name as game_name
 from ringraft.state.training.boards import game_named, game_of_variant, registered_name
 from ringraft.state.training.datasets import without_window
-from ringraft.state.training.loops import loop_of
+from ringraft.state.training.loops import loop_of, version_of
 from ringraft.state.training.records import GameRecord, Offers, TrainingTables
 from ringraft.state.training.releases import FIRST_WITH_OWN_GAMES, FIRST_WITH_STATES, release_of
 
@@ -40,6 +40,7 @@ FIRST_RELEASE_OFFER: bytes = msgpack.packb(
 TRUSTED_LABEL = {"ringraft": "trusted"}
 """It repeats ``base.item_fields``, because this package imports no other."""
 KEEPS_TRUST_SINCE = 10
+FOLLOWS_VERSIONS_SINCE = 11
 
 
 def registered_offer(tables: TrainingTables, node: NodeRecord) -> bytes:
@@ -217,12 +218,16 @@ def with_late_game(tables: TrainingTables, item: Item) -> Item:
 def _with_restored_game(tables: TrainingTables, item: Item, name: str) -> Item:
     """A loop's or a campaign's item that is older than its game's last restore runs the current code.
 
-    It keeps its requirements, and so its place in the queue. A training that would gain or lose a state stays as it is.
+    It keeps its requirements, and so its place in the queue. A training that would gain or lose a state stays as it is,
+    and so does any item if the trainer plays its own games in only one of the two versions.
     """
     game, spec = tables.games.get(name), item.spec
     if game is None or game.restored_wall_ms is None or spec.created_wall_ms > game.restored_wall_ms:
         return item
     is_same_kind = spec.new.work_type != TRAINING or spec.new.has_state == game.has_state
+    if tables.version >= FOLLOWS_VERSIONS_SINCE:
+        own = (version for version in versions_of(tables, name) if version.version == version_of(item))
+        is_same_kind = is_same_kind and next(own, game).trainer_plays == game.trainer_plays
     if not is_same_kind or (spec.minted is None and loop_of(tables, item) is None):
         return item
     return item._replace(spec=replace(spec, new=replace(spec.new, game=(name, game.version, game.bundle))))

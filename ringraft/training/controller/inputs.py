@@ -41,7 +41,7 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     }
     loop = loops.loop_of(tables, step)
     if loop is not None:
-        facts["changes"] = unpacked_map(loop.changes)
+        facts["changes"] = _read_from_game(tables, loop, config) | unpacked_map(loop.changes)
         facts["strength"] = read_strength(tables, loop)
         facts |= _read_lag(tables, loop, config)
         facts["league"] = league.match_opponents(tables, loop)
@@ -89,6 +89,14 @@ def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
         "strongest": tables.generations[loop.key, strongest[0]].model.hex(),
         "distant": () if current is None else current.distant,
     }
+
+
+def _read_from_game(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, Any]:
+    """Return the changes that replace what a step has carried over from an earlier version of its game."""
+    game = game_of_variant(tables, loop.class_key)
+    if game is None or config.get("source") != catalog.BUNDLE:
+        return {}
+    return {"baselines": list(game.agents), "gate": settings_of(loop).gate}
 
 
 def _read_lag(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, list[str]]:

@@ -23,7 +23,9 @@ from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
+from ringraft.state.training.games import versions_of
 from ringraft.training.controller.orders import order_of
+from ringraft.training.controller.versions import check as check_version
 from ringraft.training.planners.loop import Loop
 from ringraft.worker.task import ArgumentError
 
@@ -38,6 +40,8 @@ def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop 
     settings = _settings_of(tables, loop, target)
     undone = differences(tables, loop, settings)
     versions = _versions(tables, loop, target)
+    if versions is not None and (why := _why_not_restored(tables, loop, target.game_version)):
+        return Rejected("conflict", f"generation {number} needs version {target.game_version}, but {why}")
     try:
         change = _change(tables, loop, settings, by)
     except ArgumentError as fault:
@@ -96,6 +100,14 @@ def _versions(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> tup
     """Return the game's current version and the one that trained the generation, if they differ."""
     current = loops.game_version(tables, loop)
     return None if target.game_version in (0, current) else (current, target.game_version)
+
+
+def _why_not_restored(tables: Tables, loop: LoopRecord, number: int) -> str | None:
+    """Name the game's other work that could not run on the version. The loop itself has run on it."""
+    for version in versions_of(tables, registered_name(tables, loop.class_key)):
+        if version.version == number:
+            return check_version(tables, version, besides=loop.loop_id).refusal
+    return None
 
 
 def _best_at(tables: Tables, target: GenerationRecord) -> int:

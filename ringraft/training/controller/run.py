@@ -9,7 +9,7 @@ from ringraft.state.commands import Op
 from ringraft.state.records import ACTIVE
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.training.controller import checks, failures, kept_states, league, safeguards, steps
+from ringraft.training.controller import checks, failures, kept_states, league, safeguards, steps, versions
 
 
 def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
@@ -23,7 +23,8 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
     for loop in tables.loops.values():
         if loop.key != key or loop.state != ACTIVE:
             continue
-        reaction = safeguards.react(tables, loop, now_wall_ms) or failures.react(tables, loop, now_wall_ms)
+        reaction: Op | None = versions.follow(tables, loop)
+        reaction = reaction or safeguards.react(tables, loop, now_wall_ms) or failures.react(tables, loop, now_wall_ms)
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)

@@ -67,7 +67,7 @@ def is_in_lockstep(record: LoopRecord) -> bool:
     """Whether the loop runs with ``max_lag=0``, so that its self-play and its trainings take turns."""
     if record.state != ACTIVE or settings_of(record).max_lag != 0:
         return False
-    return not unpacked_map(record.settings).get("trainer_plays")
+    return not config_of(record).get("trainer_plays")
 
 
 def next_window(tables: Tables, key: str, size: WindowSize) -> Window:

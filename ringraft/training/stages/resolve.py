@@ -88,12 +88,20 @@ async def training(cluster: Cluster, item: Item) -> Resolved:
     if window:
         config = {**config, "files": None}
     elif not config["files"]:
-        if not (await _described(cluster, catalog.of_item(item), config)).get("trainer_plays"):
+        if not await _trainer_plays(cluster, item):
             raise ArgumentError(NO_GAMES.format(_key_of(item)))
         config = {**config, "files": None}
     elif item.get("game"):
         window = (await _get(cluster, f"/datasets/{_key_of(item)}")).get("window")
     return Resolved(_without_null({**config, **{name: (window or {}).get(name) for name in TOTALS}}))
+
+
+async def _trainer_plays(cluster: Cluster, item: Item) -> bool:
+    """Whether a training needs no games. The cluster describes only the current version, so a loop knows better."""
+    game = await _described(cluster, catalog.of_item(item), item["config"])
+    if (item.get("origin") or {}).get("loop") and item.get("game") and item["game"]["version"] != game.get("version"):
+        return True
+    return bool(game.get("trainer_plays"))
 
 
 async def evaluation(cluster: Cluster, item: Item) -> Resolved:

@@ -40,8 +40,19 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
     if (in_use := _lost_board(tables, op.name, op.boards)) is not None:
         return in_use
     version = _newest(tables, op.name) + 1
-    record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
-    record = replace(
+    record = as_record(op, version=version, wall_ms=at.wall_ms)
+    faults, lifted = after_new_version(tables, op.name)
+    return Decision(
+        Done({"status": "added", "name": op.name, "version": version}),
+        events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
+        records={**_as_current(tables, record, at), **faults, **with_version(tables, op.name, version, op.by, at)},
+        key_lifetime=key_lifetime(tables, at),
+    )
+
+
+def as_record(op: ops.AddGame, *, version: int, wall_ms: int) -> GameRecord:
+    record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, wall_ms, op.graces)
+    return replace(
         record,
         has_state=op.has_state,
         has_new_fields=op.has_new_fields,
@@ -51,13 +62,6 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         needs_release_6=op.needs_release_6,
         needs_release=op.needs_release,
         trainer_plays=op.trainer_plays,
-    )
-    faults, lifted = after_new_version(tables, op.name)
-    return Decision(
-        Done({"status": "added", "name": op.name, "version": version}),
-        events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
-        records={**_as_current(tables, record, at), **faults, **with_version(tables, op.name, version, op.by, at)},
-        key_lifetime=key_lifetime(tables, at),
     )
 
 

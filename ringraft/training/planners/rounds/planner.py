@@ -49,7 +49,10 @@ Finished = Mapping[str, FinishedItem]
 
 def plan(work_id: str, config: Mapping[str, Any], done: Finished) -> Step:
     """The planner of a loop with an end."""
-    config = changed(config, Standing.of(config).changes)
+    changes = dict(Standing.of(config).changes)
+    if config.get("step") == AFTER_GATE:
+        changes.pop("gate", None)  # A gate ends as it began. Without one, the candidate has played itself.
+    config = changed(config, changes)
     if LoopSettings.of(config).endless:
         raise ArgumentError("/config/endless: an endless loop has no steps; start it with 'ringraft loop start'")
     is_resumed = config.pop("resumed", False)
@@ -85,6 +88,8 @@ class Turn:
             progress.files = None
         if not self._plays:
             progress.window_files = progress.window_files or 0
+        elif progress.window_files == 0 and not progress.played:
+            self._has_games = False  # The generation began before the loop had self-play.
 
     # -- what is due -------------------------------------------------------------------------------------------
 
