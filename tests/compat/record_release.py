@@ -85,6 +85,7 @@ READS = (
     "/datasets/nim_2p:folded/items?excluded=true", "/datasets/nim_2p:folded/states", "/datasets/nim_2p:fork",
     "/models/nim_2p:fork/generations", "/elo/history?config=nim_2p", "/elo/history?config=square8_2p",
     "/datasets/hex8_2p:sealed", "/models/nim_2p:endless/details", "/models/nim_2p:endless/records?first=1&last=1",
+    "/games/piles", "/elo/exclusions?config=hex8_2p",
 )  # fmt: skip
 OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics", "/datasets/hex8_2p:sealed/items?end=3")
 """Reads of ``output.db`` and of a volume, which backups leave out."""
@@ -224,6 +225,22 @@ class Recording:
         self.add("first-of-sweep", "sweep", group="sweep")
         self.post("/work/add", {"work_type": "sweep", "group": "sweep", "not_before": "2099-01-01T00:00:00Z"})
         self.post("/work/complete", self.start("sweep"))
+
+    def league_and_results(self, directory):
+        """Leave a loop with a league on one of two boards, a model's name, and an exclusion of results."""
+        ringraft("game", "init", str(directory / "boards"))
+        path = directory / "boards" / "game.yaml"
+        text = path.read_text().replace("name: nim", "name: piles\nboards: {low: {sweeps: 2}, high: {sweeps: 3}}")
+        path.write_text(text.replace('"{out}/games.jsonl"]', '"{out}/games.jsonl", "{opponent}"]'))
+        self.command("game add", str(directory / "boards"))
+        nowhere = {"labels": {"by": "nobody"}}
+        loop = {"board_type": "piles.high", "endless": True, "max_lag": 2, "league": ["greedy"]}
+        self.post("/loop/start", {**loop, "requirements": nowhere})
+        self.post("/elo/name", {"config": "hex8_2p", "agent": hashlib.sha256(MODEL).hexdigest(), "name": "first"})
+        result = {"board_type": "hex8", "candidate": "mcts-8", "opponent": "random", "wins": 1, "losses": 9}
+        self.post("/elo/result", result)
+        exclusion = {"config": "hex8_2p", "agent": "mcts-8", "why": "a test"}
+        eventually(lambda: self.cluster.post("n1", "/elo/exclude", exclusion).status == 200, timeout_s=20)
 
     def worker_records(self):
         """Create the records of a worker's failures and of the cost of a running item."""
@@ -389,6 +406,7 @@ def record(scratch, provider):
         token = at.controls()
         joined = at.joined_worker(scratch)
         at.pools_and_notices()
+        at.league_and_results(scratch)
         at.worker_records()
         at.copies_and_lengths()
         at.short_lived_records()

@@ -21,6 +21,7 @@ RELEASES = {
     "0.3.0": Release("26dc4e3", 7),
     "0.4.0": Release("12c54a1", 8),
     "0.5.0": Release("dd46094", 9),
+    "0.6.0": Release("a63894a", 10),
 }
 
 
