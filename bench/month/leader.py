@@ -174,6 +174,7 @@ class Leader:
             *strength.still_open(tables, self._of_ratings),
             *of_lineages(tables),
             *work.stuck_loops(tables, NOTIFY),
+            *work.stalled_loops(tables, NOTIFY, self.wall_ms),
             *work.hung_items(tables, self.now_ms),
             *work.quarantines(tables),
             *work.paused_campaigns(tables),

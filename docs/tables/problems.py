@@ -6,9 +6,11 @@ from docs.tables.render import table
 from ringraft.base.problem_kinds import Area, Kind
 from ringraft.problems import nodes, strength, training
 from ringraft.state.training.decide.health import RECENT_ITEMS, RECENT_TRAININGS
+from ringraft.training.history.stalls import STALL_FACTOR
 
 THRESHOLDS = {
     "unused_minutes": nodes.UNUSED_S / 60,
+    "stall_factor": STALL_FACTOR,
     "excluded_min": training.EXCLUDED_MIN,
     "repeated_share_min": training.REPEATED_SHARE_MIN,
     "recent_items": RECENT_ITEMS,

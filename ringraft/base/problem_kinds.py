@@ -159,6 +159,12 @@ class Kind(StrEnum):
         Area.TRAINING,
         "A loop cannot go on, for example because it lacks a worker or its setup fails.",
     )
+    LOOP_STALLED = (
+        "loop_stalled",
+        Area.TRAINING,
+        "A running loop has [had no training](../training-problems.md#a-loop-that-does-not-train) for {stall_factor}"
+        " times the games or the time of a generation.",
+    )
     LOOP_FAILED = (
         "loop_failed",
         Area.TRAINING,

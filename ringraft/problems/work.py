@@ -17,13 +17,14 @@ from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
-from ringraft.state.training.campaigns import awaits_selfplay, shape_of
+from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
 from ringraft.state.training.runs import SELFPLAY
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 from ringraft.training.history.loops import run_or_id
+from ringraft.training.history.stalls import stall_of
 
 SETTLE_S: Final = 5.0
 """A loop whose last attempts are running may still fail, and is then told of only once."""
@@ -77,13 +78,25 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             yield Problem(Kind.LOOP_STUCK, name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
 
 
+def stalled_loops(tables: Tables, settings: NotifySettings, wall_ms: int) -> Iterator[Problem]:
+    """The loops that do not train, unless they are listed as stuck, which names the cause."""
+    stalls = {name: stall for name, loop in tables.loops.items() if (stall := stall_of(tables, loop, wall_ms))}
+    stuck = {problem.subject for problem in stuck_loops(tables, settings)} if stalls else set()
+    for name, stall in stalls.items():
+        if name not in stuck:
+            key, page = tables.loops[name].key, page_of("plan", "loop", name)
+            notice = Notice("loop_failed", f"Loop {name} ({key}) does not train", after_s=settings.stuck_s)
+            cause = f"{name} ({key}) does not train: {stall.why}"
+            yield Problem(Kind.LOOP_STALLED, name, WARNING, cause, stall.fix, page, stall.since_wall_ms, notice)
+
+
 def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[ShapeKey]:
     """The shapes of the items that a loop has waiting, or would make now."""
     shapes = {item.spec.shape for item in live if not item.is_leased and not is_for_leader(item.spec)}
     if loop.order is not None and not loop.has_ended:
         train = loop.order.train
-        is_due = tables.tallies[campaign_id(train)].fresh >= (train.games or 0)
-        if is_due:
+        tally = tables.tallies[campaign_id(train)]
+        if tally.open or not cycle_of(tables, train, tally).lacks_games:
             shapes.add(shape_of(tables, train))
         if not train.trainer_plays:
             shapes.add(shape_of(tables, loop.order.play))

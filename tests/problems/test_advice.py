@@ -38,7 +38,7 @@ from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
-from tests.problems import test_matches
+from tests.problems import test_matches, test_stalls
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -333,6 +333,19 @@ async def draws(run):
 async def undecided_gates(run):
     await test_matches.unfinished(run)
     yield listed(run, "gate_undecided")
+
+
+@example("loop_stalled")
+async def stalled_loops(run):
+    follower = await test_stalls.follow_a_run_that_ends(run)
+    await test_stalls.wait(run, minutes=2)
+    yield listed(run, "loop_stalled")
+    await run.post("/loop/cancel", id=follower)
+    await test_stalls.play_only_excluded_games(run, "endless", name="c")
+    yield listed(run, "loop_stalled")
+    await run.post("/loop/start", **TOY, name="d")
+    await test_stalls.wait(run, minutes=61)
+    yield listed(run, "loop_stalled")
 
 
 @example("match_uneven")

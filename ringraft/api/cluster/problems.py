@@ -41,6 +41,7 @@ def of_loops(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.full_queue(tables)
     yield from work.failed_loops(tables, service.wall_ms())
     yield from work.stuck_loops(tables, service.node.settings.notify)
+    yield from work.stalled_loops(tables, service.node.settings.notify, service.wall_ms())
 
 
 def of_work(service: Service, tables: Tables) -> Iterator[Problem]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import cast
+from typing import Any, cast
 
 from ringraft.api.files.check import FILE_CHECK
 from ringraft.api.games import lineage_warnings
@@ -31,7 +31,7 @@ from ringraft.responses.training import (
     TrainerState,
 )
 from ringraft.state.commands import DeleteDataset, ImportGames
-from ringraft.state.model import Command, WindowSize
+from ringraft.state.model import Command, NewItem, WindowSize
 from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
@@ -42,6 +42,7 @@ from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
 from ringraft.state.training.league import OPPONENT_CHARS_MAX
+from ringraft.state.training.loops import live_items
 from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, rows_of
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
@@ -182,6 +183,8 @@ async def _page(call: Call) -> DatasetItems:
     if older:
         rules = Filter(rules.selections)  # The shared filter would keep these pages in memory.
         older = older[max(0, bisect_right(older, first, key=lambda page: page.before.items) - 1) :]
+    if not wants_excluded and (training := _training_that_reads(tables, dataset_of(call).key, call.query)):
+        rules = datasets.rules_for(tables, training, rules)
     for count, page in enumerate(older or datasets.pages_of(tables, dataset, first, end)):
         if count >= PAGES_MAX:
             return {"items": rows, "next": page.before.items, "trainer": trainer}
@@ -195,6 +198,22 @@ async def _page(call: Call) -> DatasetItems:
                 files += len(one.files)
     following = older[-1].before.items + len(rows_of(older[-1])) if older else end
     return {"items": rows, "next": following if following < end else None, "trainer": trainer}
+
+
+def _training_that_reads(tables: Tables, key: str, query: Mapping[str, Any]) -> NewItem | None:
+    """Return the started training with gaps from ``max_lag`` whose window a query names.
+
+    Workers of every release name a window only by ``born`` and its positions. An export asks for ``excluded`` too.
+    """
+    loops = (loop for loop in tables.loops.values() if loop.key == key and not loop.has_ended)
+    for item in (item for loop in loops for item in live_items(tables, loop.loop_id) if item.grant is not None):
+        training, span = item.spec.new, datasets.span_of(item.spec.new)
+        if span is None or training.left_out is None or not datasets.skips_old_games(tables, training):
+            continue
+        is_same_end = (query.get("born"), query.get("end")) == (span.born, span.end.items)
+        if is_same_end and query.get("first", 0) >= span.start.items:
+            return training
+    return None
 
 
 def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:

@@ -50,6 +50,7 @@ from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
+from ringraft.training.history.stalls import why_waits_for_training
 from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
@@ -291,7 +292,10 @@ class Loops(plans.Plans):
     def _view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
         stuck = self._why_stuck(call, config_of(record)) if record.state == ACTIVE else None
-        return loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
+        view = loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
+        if "why" not in view and (why := why_waits_for_training(machine.tables, record, call.service.wall_ms())):
+            view["why"] = why
+        return view
 
     def _why_stuck(self, call: Call, config: Body) -> str | None:
         """Explain why no worker can run one of the loop's stages; None if each has one."""

@@ -149,7 +149,7 @@ class _Export:
         So does an excluded item, without any file, because its rows count in ``{total_rows}``.
         """
         window, unlisted = dataset["window"], _gone(dataset)
-        has_excluded = bool(dataset.get("exclusions"))
+        has_exclusions = "exclusions" in dataset  # A voter of release 0.3 has none, and refuses the option.
         first, number = unlisted["items"], unlisted["files"]
         with await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii") as lines:
             if first:
@@ -157,7 +157,7 @@ class _Export:
                       file=lines)  # fmt: skip
             while first is not None:
                 bounds = {"first": first, "end": window["end"], "born": window["born"]}
-                page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=has_excluded)
+                page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=has_exclusions)
                 saving = []
                 for position, item in enumerate(page["items"], first):
                     saving.append(self._item(item, number, "missing" if position >= window["first"] else "expired"))

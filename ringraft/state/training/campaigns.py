@@ -23,7 +23,7 @@ from ringraft.state.queue.scheduling.policy import is_quarantined, unsatisfiable
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import lag, loops
 from ringraft.state.training.cycle import Cycle
-from ringraft.state.training.datasets import key_of, source_of
+from ringraft.state.training.datasets import USABLE_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, LoopRecord, TallyRecord, TrainingTables
 
@@ -95,11 +95,11 @@ def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally:
 
 def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -> Cycle:
     """Return where a training campaign stands: its new games, its unfinished training, and its loop's gates."""
-    has_open_training = bool(tally.open)
-    new_games = tally.fresh
-    if has_open_training:
-        new_games -= tally.taken  # The tally loses a training's games only when the training completes.
-    cycle = Cycle(games_per_training=train.games or 0, new_games=new_games, is_training=has_open_training)
+    counted = counted_games(tally)
+    new_games = counted
+    if tables.version >= USABLE_SINCE:
+        new_games = _usable_among(tables, key_of(train), counted)
+    cycle = Cycle(games_per_training=train.games or 0, new_games=new_games, is_training=bool(tally.open))
     loop = tables.loops.get(train.loop)
     if loop is None or loop.order is None:
         return cycle
@@ -109,12 +109,28 @@ def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -
     cycle = cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max, max_lag=max_lag)
     if max_lag is None or cycle.is_training or cycle.waits_for_gate:
         return cycle
-    # After a rollback, an import or a new ``max_lag``, some of the new games may be too old.
+    # After a rollback, an import or a new ``max_lag``, or beside a campaign, some of the new games may be too old.
     wanted = min(new_games, max(cycle.games_per_training, cycle.lead_games))
+    after_games = games_of(tables, loop.key).totals.games - counted
+    model = lag.model_to_train(tables, loop)
     cycle = cycle._replace(
-        new_games=lag.fresh_games(tables, loop.key, lag.model_to_train(tables, loop), max_lag, wanted)
+        new_games=lag.usable_games(tables, loop.key, model, max_lag, after_games=after_games, wanted=wanted)
     )
     return cycle._replace(has_aging_games=not cycle.lacks_games and lag.has_aging_games(tables, loop))
+
+
+def counted_games(tally: TallyRecord) -> int:
+    """Return the games that have arrived since a training campaign's last training began, usable or not."""
+    if tally.open:
+        return tally.fresh - tally.taken  # The tally loses a training's games only when the training completes.
+    return tally.fresh
+
+
+def _usable_among(tables: TrainingTables, key: str, counted: int) -> int:
+    """Return how many of a run's newest ``counted`` games are listed and not excluded."""
+    after_games = games_of(tables, key).totals.games - counted
+    without_files = max(0, -after_games)  # A declared executor may keep its games elsewhere.
+    return without_files + lag.usable_games(tables, key, b"", None, after_games=after_games, wanted=counted)
 
 
 def awaits_selfplay(tables: TrainingTables, loop: LoopRecord, selfplay: Item) -> bool:

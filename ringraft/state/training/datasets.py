@@ -3,6 +3,9 @@
 The list is part of the state, so every voter has the same one, and snapshots and backups hold it. It is kept in
 ``pages``. A page knows the totals before it, so a window is found by bisection, and a training names its window by two
 positions instead of a list. With ``exclusions`` the window is found a page at a time, from its end.
+
+A game is *usable* if it is listed, not excluded, and within the training's ``max_lag``. ``rules_for`` says so for a
+training, ``window_for`` takes the newest such games, and ``count_usable`` tells a loop whether enough of them are new.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import msgpack
 from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
-from ringraft.state.training.exclusions import Filter, filter_of
+from ringraft.state.training.exclusions import Excluded, Filter, FreshFilter, filter_of
 from ringraft.state.training.generations import fresh_models
 from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
 from ringraft.state.training.pages import Played as Played
@@ -37,11 +40,15 @@ from ringraft.state.training.volumes import is_all_excluded, opened_pages
 
 DATASETS_SINCE = 7
 """The command version that introduced datasets."""
+USABLE_SINCE = 11
+"""The command version since which only usable games count as new, and a window skips the games that are too old."""
 WINDOW_FILES_MAX = 100_000
 CONFIG_FILES_MAX = 256
 """The most files that a training's config lists, for programs that read ``files`` there."""
 MIXED_PAGES_MAX = 2000
 """A window reaches over at most this many partly excluded pages, about 200,000 items. Each has to be decoded once."""
+STALE_PAGES_MAX = 200
+"""With ``max_lag``, a window ends at this many pages in a row without a fresh game, about 20,000 items."""
 SEPARATOR = ":"
 """Separates the variant from the experiment in a dataset's key. No variant contains it."""
 
@@ -132,12 +139,64 @@ def window_of(tables: TrainingTables, dataset: DatasetRecord, size: WindowSize, 
     last = end or dataset.totals
     if (rules := filter_of(tables, dataset)) or dataset.opened:
         start, held, _ = filtered_start(tables, dataset, rules, size, last)
-        left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in last.since(start).since(held)))
-        return Window(Span(dataset.born, start, last), left_out if left_out.items else None)
+        return _window_holding(Span(dataset.born, start, last), held)
     start, _ = _last_position(tables, dataset, lambda one: one < last and _is_reached(last.since(one), size))
     if last.files - start.files > WINDOW_FILES_MAX:
         start = _last_position(tables, dataset, lambda one: last.files - one.files > WINDOW_FILES_MAX)[1]
     return Window(Span(dataset.born, min(start, last), last))
+
+
+def _window_holding(span: Span, held: Totals) -> Window:
+    left_out = Totals(*(max(0, min(TOTAL_MAX, one)) for one in span.end.since(span.start).since(held)))
+    return Window(span, left_out if left_out.items else None)
+
+
+def fresh_window(
+    tables: TrainingTables, dataset: DatasetRecord, rules: Filter, size: WindowSize, end: Totals | None = None
+) -> Window:
+    """Return the window of this size among the items that ``rules`` leave. It begins with the oldest that it has."""
+    last = end or dataset.totals
+    start, held, _ = filtered_start(tables, dataset, rules, size, last)
+    if not held.items:
+        return Window(Span(dataset.born, last, last))
+    if not _is_reached(held, size):
+        start, held, _ = filtered_start(tables, dataset, rules, (0, held.items, 0), last)
+    return _window_holding(Span(dataset.born, start, last), held)
+
+
+def count_usable(tables: TrainingTables, dataset: DatasetRecord, rules: Filter, after_games: int, wanted: int) -> int:
+    """Count the games after the dataset's first ``after_games`` that a window with these rules can have.
+
+    The count stops at ``wanted``.
+    """
+    if not rules:
+        oldest_volume = tables.volumes.get((dataset.key, dataset.first_volume))
+        gone = unlisted(tables, dataset) if oldest_volume is None else oldest_volume.before
+        return max(0, min(wanted, dataset.totals.games - max(after_games, gone.games)))
+    count = 0
+    for page, after in _backwards(tables, dataset, rules, dataset.totals.items):
+        end_games = (page.after if isinstance(page, VolumeRecord) else after or dataset.totals).games
+        if count >= wanted or end_games <= after_games:
+            break
+        if isinstance(page, VolumeRecord):
+            # The leader opens the volumes that a window needs, but not for ``max_lag``.
+            if isinstance(rules, FreshFilter):
+                break
+            count += end_games - max(after_games, page.before.games)
+        else:
+            count += _usable_in_page(page, rules.of_page(page, after), after_games, end_games)
+    return min(count, wanted)
+
+
+def _usable_in_page(page: GamesPageRecord, excluded: Excluded, after_games: int, end_games: int) -> int:
+    if not excluded.numbers or page.before.games >= after_games:
+        return end_games - max(after_games, page.before.games) - excluded.totals.games
+    count, position = 0, page.before.games
+    for (_, games), is_excluded in zip(games_by_model(page), excluded.numbers, strict=True):
+        position += games
+        if not is_excluded:
+            count += max(0, min(games, position - after_games))
+    return count
 
 
 def volume_wanted(
@@ -192,6 +251,18 @@ def _backwards(
 
     Volumes that are all excluded are left out. Any other that is closed stands for its pages.
     """
+    stale_pages = 0
+    for page, after in _all_backwards(tables, dataset, rules, end):
+        if isinstance(rules, FreshFilter) and isinstance(page, GamesPageRecord):
+            stale_pages = 0 if rules.has_fresh_games(page) else stale_pages + 1
+        if stale_pages >= STALE_PAGES_MAX:
+            return
+        yield page, after
+
+
+def _all_backwards(
+    tables: TrainingTables, dataset: DatasetRecord, rules: Filter, end: int
+) -> Iterator[tuple[GamesPageRecord | VolumeRecord, Totals | None]]:
     key, last = dataset.key, _last_page(tables, dataset, lambda before: before.items < end)
     if last is None:
         return
@@ -275,9 +346,11 @@ def listed(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int)
         yield from (one for one in enumerate(items_of(page), page.before.items) if first <= one[0] < end)
 
 
-def kept(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:
-    """Like ``listed``, without the excluded items."""
-    rules = filter_of(tables, dataset)
+def kept(
+    tables: TrainingTables, dataset: DatasetRecord, first: int, end: int, rules: Filter | None = None
+) -> Iterator[tuple[int, Played]]:
+    """Like ``listed``, without the items that ``rules`` exclude. The default is the dataset's filter."""
+    rules = rules or filter_of(tables, dataset)
     for page in pages_of(tables, dataset, first, end):
         flags = rules.of_page(page, totals_after(tables, page)).numbers if rules else b""
         if not flags or 0 in flags:
@@ -286,10 +359,12 @@ def kept(tables: TrainingTables, dataset: DatasetRecord, first: int, end: int) -
                     yield page.before.items + number, one
 
 
-def excluded_games(tables: TrainingTables, dataset: DatasetRecord, after_games: int, end: int) -> int:
+def excluded_games(
+    tables: TrainingTables, dataset: DatasetRecord, after_games: int, end: int, rules: Filter | None = None
+) -> int:
     """The excluded games after the dataset's first ``after_games`` and before position ``end``."""
     first = _last_position(tables, dataset, lambda before: before.games <= after_games)[0].items
-    games, rules = 0, filter_of(tables, dataset)
+    games, rules = 0, rules or filter_of(tables, dataset)
     for page in pages_of(tables, dataset, first, end):
         flags, totals = rules.of_page(page, totals_after(tables, page))
         if first <= page.before.items and page.before.items + len(flags) <= end:
@@ -323,17 +398,36 @@ def newest_players(
             return
 
 
+def skips_old_games(tables: TrainingTables, training: NewItem) -> bool:
+    """Return whether a training's window may have gaps because of ``max_lag``. Only that of a loop may."""
+    return tables.version >= USABLE_SINCE and training.max_lag is not None and training.origin is not None
+
+
+def _models_for(tables: TrainingTables, training: NewItem) -> set[bytes]:
+    assert training.max_lag is not None
+    model = sha256_of(unpacked_map(training.config).get("model")) or b""
+    return fresh_models(tables, key_of(training), model, training.max_lag, has_state=training.has_state)
+
+
+def rules_for(tables: TrainingTables, training: NewItem, exclusions: Filter | None = None) -> Filter:
+    """Return the filter of the games within a training's span. ``exclusions`` replaces the dataset's own."""
+    if exclusions is None:
+        exclusions = filter_of(tables, games_of(tables, key_of(training)))
+    if not skips_old_games(tables, training):
+        return exclusions
+    return FreshFilter(exclusions, _models_for(tables, training))
+
+
 def window_for(tables: TrainingTables, training: NewItem, end: Totals | None = None) -> Window:
-    """The window of a training now. With ``max_lag`` it begins after the newest game that is too old."""
+    """Return the games that a training would get now."""
     assert training.window is not None
-    key = key_of(training)
-    dataset = games_of(tables, key)
+    dataset = games_of(tables, key_of(training))
+    if skips_old_games(tables, training):
+        return fresh_window(tables, dataset, rules_for(tables, training), training.window, end)
     window = window_of(tables, dataset, training.window, end)
     if training.max_lag is None:
         return window
-    model = sha256_of(unpacked_map(training.config).get("model")) or b""
-    models = fresh_models(tables, key, model, training.max_lag, has_state=training.has_state)
-    return fresh_part(tables, dataset, window, models)
+    return fresh_part(tables, dataset, window, _models_for(tables, training))
 
 
 def fresh_part(
@@ -353,7 +447,10 @@ def newest_files(
 ) -> list[str]:
     """The newest ``CONFIG_FILES_MAX`` files of a window as SHA-256 in hex, oldest first and each once."""
     first = max(window_of(tables, dataset, one, end).span.start.items for one in (size, (0, 0, CONFIG_FILES_MAX)))
-    items = kept(tables, dataset, first, (end or dataset.totals).items)
+    return _file_names(kept(tables, dataset, first, (end or dataset.totals).items))
+
+
+def _file_names(items: Iterator[tuple[int, Played]]) -> list[str]:
     return list(dict.fromkeys(sha256.hex() for _, one in items for sha256, _ in one.files))[-CONFIG_FILES_MAX:]
 
 
@@ -370,7 +467,11 @@ def with_window(tables: TrainingTables, new: NewItem, end: Totals | None = None)
     if not any(size[1:]):
         return new
     files = []
-    if new.max_lag is None or window.totals.items:
+    if skips_old_games(tables, new):
+        dataset, rules, last = games_of(tables, key_of(new)), rules_for(tables, new), window.span.end
+        first = max(window.span.start, fresh_window(tables, dataset, rules, (0, 0, CONFIG_FILES_MAX), last).span.start)
+        files = _file_names(kept(tables, dataset, first.items, last.items, rules))
+    elif new.max_lag is None or window.totals.items:
         size = size if new.max_lag is None else (0, window.totals.items, 0)
         files = newest_files(tables, games_of(tables, key_of(new)), size, end)
     config = unpacked_map(new.config) | {"files": files}

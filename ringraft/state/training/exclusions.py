@@ -7,14 +7,16 @@ longer listed, and is undone exactly. A ``Filter`` applies the rules a page at a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from ringraft.state.training.pages import (
     Played,
     Summary,
+    games_by_model,
     items_of,
+    model_of,
     players_of,
     rows_of,
     summary_of,
@@ -177,6 +179,36 @@ class Filter:
             is_any = len(players) == len(summary.players)
             found.update(numbers if is_any else (each for each in numbers if summary.player_numbers[each] in players))
         return found
+
+
+class FreshFilter(Filter):
+    """Leaves out of a window what ``rules`` exclude, and the games that none of ``models`` played."""
+
+    def __init__(self, rules: Filter, models: Container[bytes | None]) -> None:
+        super().__init__(())
+        self._rules = rules
+        self._models = models
+
+    def __bool__(self) -> bool:
+        return True
+
+    def excludes(self, position: int, one: Played) -> bool:
+        player = (one.origin.model, one.origin.generation, one.origin.version)
+        return model_of(player) not in self._models or self._rules.excludes(position, one)
+
+    def has_fresh_games(self, page: GamesPageRecord) -> bool:
+        return any(model_of(player) in self._models for player in players_of(page))
+
+    def of_page(self, page: GamesPageRecord, after: Totals | None) -> Excluded:
+        if after is not None and not self.has_fresh_games(page):
+            return Excluded(b"\x01" * (after.items - page.before.items), after.since(page.before))
+        excluded = self._rules.of_page(page, after) if self._rules else NOTHING
+        if page.origins and all(model_of(player) in self._models for player in players_of(page)):
+            return excluded
+        flags = bytes(model not in self._models for model, _ in games_by_model(page))
+        if excluded.numbers:
+            flags = bytes(map(max, flags, excluded.numbers))
+        return Excluded(flags, totals_of(page, flags))
 
 
 def _places(column: bytes, value: int, start: int, stop: int) -> list[int]:

@@ -4,7 +4,7 @@ A game's *lag* counts the trainings that lead from the model that played it to t
 follows that model's ancestors (``generations.line_of``), so rejected and abandoned models in between do not count. A
 game of any other model has no lag, and is never within a bound.
 
-The window enforces the bound: it begins after the newest game that is too old (``datasets.window_for``). The rest only
+The window enforces the bound: it leaves out the games that are too old (``datasets.window_for``). The rest only
 avoids playing such games. ``choose_player`` picks a model whose games will last, and the ``Cycle`` holds a training
 back until the games that would not outlast it have ended.
 """
@@ -16,12 +16,25 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any, TypeVar
 
+from ringraft.state.model import WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import Window, fixed_window, fresh_part, games_of, key_of, newest_players
-from ringraft.state.training.exclusions import Filter, filter_of
+from ringraft.state.training.datasets import (
+    USABLE_SINCE,
+    Window,
+    count_usable,
+    fixed_window,
+    fresh_part,
+    fresh_window,
+    games_of,
+    key_of,
+    newest_players,
+    rules_for,
+    window_of,
+)
+from ringraft.state.training.exclusions import Filter, FreshFilter, filter_of
 from ringraft.state.training.records import Lag, LoopRecord, TrainingTables
 from ringraft.state.training.totals import TOTAL_MAX
 
@@ -38,7 +51,7 @@ def measure(tables: TrainingTables, training: Item, model: bytes) -> Lag | None:
     if tables.version < LAG_SINCE or window is None or window.span.born != dataset.born or window.totals.games <= 0:
         return None
     # Games that were excluded while it ran were trained on all the same.
-    rules = Filter(()) if window.left_out is None else filter_of(tables, dataset)
+    rules = Filter(()) if window.left_out is None else rules_for(tables, new)
     games_by_model: Counter[bytes | None] = Counter()
     for player, games in newest_players(tables, dataset, rules, window.span.start.items, window.span.end.items):
         games_by_model[player] += games
@@ -59,9 +72,28 @@ def measure(tables: TrainingTables, training: Item, model: bytes) -> Lag | None:
     )
 
 
-def fresh_games(tables: TrainingTables, key: str, model: bytes, max_lag: int, wanted: int) -> int:
-    """Count the newest games that a training from ``model`` may get, until there are ``wanted``."""
-    dataset, models = games_of(tables, key), _fresh_models(tables, key, model, max_lag)
+def usable_games(
+    tables: TrainingTables, key: str, model: bytes, max_lag: int | None, *, after_games: int, wanted: int
+) -> int:
+    """Count the games after a run's first ``after_games`` that a training from ``model`` can get, up to ``wanted``.
+
+    Both kinds of loop, and training campaigns, ask this whether enough games are there.
+    """
+    if max_lag is not None and tables.version < USABLE_SINCE:
+        return _games_since_old_one(tables, key, _fresh_models(tables, key, model, max_lag), wanted)
+    return count_usable(tables, games_of(tables, key), _rules(tables, key, model, max_lag), after_games, wanted)
+
+
+def _rules(tables: TrainingTables, key: str, model: bytes, max_lag: int | None) -> Filter:
+    exclusions = filter_of(tables, games_of(tables, key))
+    if max_lag is None:
+        return exclusions
+    return FreshFilter(exclusions, _fresh_models(tables, key, model, max_lag))
+
+
+def _games_since_old_one(tables: TrainingTables, key: str, models: set[bytes], wanted: int) -> int:
+    """In version 10, a window begins after the newest game that none of these models played."""
+    dataset = games_of(tables, key)
     count = 0
     for player, games in newest_players(tables, dataset, filter_of(tables, dataset), 0, dataset.totals.items):
         if count >= wanted or player not in models:
@@ -70,10 +102,13 @@ def fresh_games(tables: TrainingTables, key: str, model: bytes, max_lag: int, wa
     return min(count, wanted)
 
 
-def cut_window(tables: TrainingTables, key: str, window: Window, max_lag: int) -> Window:
-    """Return the part of a run's window that a training from its best model would get now."""
+def window_within(tables: TrainingTables, key: str, size: WindowSize, max_lag: int) -> Window:
+    """Return the window that a loop's training from the run's best model would get now."""
+    dataset = games_of(tables, key)
     best = tables.configs[key].model if key in tables.configs else b""
-    return fresh_part(tables, games_of(tables, key), window, _fresh_models(tables, key, best, max_lag))
+    if tables.version < USABLE_SINCE:
+        return fresh_part(tables, dataset, window_of(tables, dataset, size), _fresh_models(tables, key, best, max_lag))
+    return fresh_window(tables, dataset, _rules(tables, key, best, max_lag), size)
 
 
 def _fresh_models(tables: TrainingTables, key: str, model: bytes, max_lag: int) -> set[bytes]:

@@ -109,12 +109,18 @@ class _Games(msgspec.Struct, array_like=True, gc=False):
 _decode_games = msgspec.msgpack.Decoder(list[_Games]).decode
 
 
+def model_of(player: Player) -> bytes | None:
+    """Return a player's model. It is empty if none played, and None if that is unknown."""
+    model, generation, _ = player
+    return model or (b"" if generation == 0 else None)
+
+
 def games_by_model(page: GamesPageRecord) -> list[tuple[bytes | None, int]]:
-    """The model and the games of each item. The model is empty if none played, and None if that is unknown."""
+    """The ``model_of`` and the games of each item."""
     if not page.origins:
         return [(None, item.games) for item in items_of(page)]
     summary = summary_of(page)
-    models = [model or (b"" if generation == 0 else None) for model, generation, *_ in summary.players]
+    models = [model_of(player) for player in summary.players]
     items = _decode_games(ARRAY_START + len(summary.player_numbers).to_bytes(2) + page.items)
     return [(models[number], item.games) for number, item in zip(summary.player_numbers, items, strict=True)]
 

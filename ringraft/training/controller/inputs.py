@@ -11,13 +11,15 @@ from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, lag, loops, protection
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import DATASETS_SINCE, key_of, source_of
+from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of, span_of, window_of
+from ringraft.state.training.decide.dataset import DATASETS_MAX
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
+from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.stages.resolve import GAME_REMOVED
 from ringraft.worker.task import ArgumentError
@@ -43,7 +45,8 @@ def read_config(tables: Tables, step: Item) -> dict[str, Any]:
     if loop is not None:
         facts["changes"] = _read_from_game(tables, loop, config) | unpacked_map(loop.changes)
         facts["strength"] = read_strength(tables, loop)
-        facts |= _read_lag(tables, loop, config)
+        if not loop.is_endless:
+            facts["games"] = _read_games(tables, loop, config)
         facts["league"] = league.match_opponents(tables, loop)
     return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
 
@@ -99,19 +102,29 @@ def _read_from_game(tables: Tables, loop: LoopRecord, config: dict[str, Any]) ->
     return {"baselines": list(game.agents), "gate": settings_of(loop).gate}
 
 
-def _read_lag(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, list[str]]:
-    """The fields of ``Standing`` that a loop with ``max_lag`` needs, for each model that a step may go on from."""
-    max_lag = settings_of(loop).max_lag
-    if max_lag is None or loop.is_endless:
-        return {}
+def _read_games(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of ``RunGames``. The step may end a generation and promote its model, so both cases count."""
+    settings, dataset = settings_of(loop), games_of(tables, loop.key)
+    newest = generations.newest(tables, loop.key)
+    facts: dict[str, Any] = {"past": [newest, dataset.totals.items], "wall_ms": tables.wall_ms}
+    if settings.games_from:
+        return facts | {"is_empty": not window_of(tables, dataset, (0, 1, 0)).totals.items}
+    if settings.max_lag is not None:
+        facts["trainer_line"] = [model.hex() for model in lag.trainer_line(tables, loop.key, settings.max_lag)]
+    if loop.key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
+        return facts  # No game would be listed, however many were played.
     named = (config.get("best"), config.get("candidate"), best_of(tables, loop.key))
-    models = sorted({sha256_of(model) or b"" for model in named})
-    return {
-        "trainer_line": [model.hex() for model in lag.trainer_line(tables, loop.key, max_lag)],
-        "without_fresh_games": [
-            model.hex() for model in models if not lag.fresh_games(tables, loop.key, model, max_lag, wanted=1)
-        ],
-    }
+    facts["usable"] = []
+    for number in sorted({0, Progress.of(config).last_number, newest}):
+        generation = generations.generation(tables, loop.key, number)
+        span = None if generation is None else span_of(generation)
+        after_games = span.end.games if span is not None and span.born == dataset.born else 0
+        for model in sorted({sha256_of(model) or b"" for model in named}):
+            games = lag.usable_games(
+                tables, loop.key, model, settings.max_lag, after_games=after_games, wanted=settings.num_games
+            )
+            facts["usable"].append([number, model.hex(), games])
+    return facts
 
 
 def _read_match_program(tables: Tables, config: dict[str, Any], variant: str) -> dict[str, bool]:

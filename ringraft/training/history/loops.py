@@ -21,7 +21,7 @@ from ringraft.state.training.datasets import Window, games_of, size_of, window_o
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
 from ringraft.state.training.health import use_view
-from ringraft.state.training.lag import cut_window
+from ringraft.state.training.lag import window_within
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
 from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
@@ -72,11 +72,10 @@ def is_in_lockstep(record: LoopRecord) -> bool:
 
 def next_window(tables: Tables, key: str, size: WindowSize) -> Window:
     """Return a run's window of this size, within the ``max_lag`` of its unfinished loop."""
-    window = window_of(tables, games_of(tables, key), size)
     for loop in tables.loops.values():
         if loop.key == key and not loop.has_ended and (max_lag := settings_of(loop).max_lag) is not None:
-            window = cut_window(tables, key, window, max_lag)
-    return window
+            return window_within(tables, key, size, max_lag)
+    return window_of(tables, games_of(tables, key), size)
 
 
 def first_generation_of(record: LoopRecord) -> int:

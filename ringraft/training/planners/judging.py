@@ -106,6 +106,29 @@ class Gate:
 
 
 @dataclass(frozen=True, slots=True)
+class RunGames:
+    """What the leader tells a loop with an end about its run's games."""
+
+    usable: Sequence[tuple[int, str, int]] = ()
+    """(generation, model, games): the games since that generation's window that a training from the model can get.
+
+    They are counted up to ``num_games``. Generation 0 stands for the run's start, and an empty model for none.
+    """
+    trainer_line: Sequence[str] = ()
+    """With ``max_lag``: as in ``state.training.lag``."""
+    is_empty: bool = False
+    """With ``games_from``: whether a training would get no game at all."""
+    past: Sequence[int] = ()
+    """The run's newest generation, and its self-play items so far."""
+    wall_ms: int = 0
+
+    def count_usable(self, generation: int, model: str) -> int | None:
+        """Return None if it was not counted. If another loop has trained meanwhile, all games count as new."""
+        games_since = {number: games for number, counted_for, games in self.usable if counted_for == model}
+        return games_since.get(generation, games_since.get(0))
+
+
+@dataclass(frozen=True, slots=True)
 class Standing:
     """What the cluster says about the game when a plan's step runs."""
 
@@ -144,10 +167,7 @@ class Standing:
     """Whether the user's program assigns the seats, and may do so wrongly."""
     takes_first_game: bool
     """Whether that program gets the number of each item's first game."""
-    trainer_line: Sequence[str]
-    """With ``max_lag``: as in ``state.training.lag``."""
-    without_fresh_games: Sequence[str]
-    """With ``max_lag``: the models from which a training would get no games now. An empty one stands for none."""
+    games: RunGames
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Standing:
@@ -175,8 +195,7 @@ class Standing:
             league=known.get("league", ()),
             program_seats=program.get("program_seats", False),
             takes_first_game=program.get("takes_first_game", False),
-            trainer_line=known.get("trainer_line", ()),
-            without_fresh_games=known.get("without_fresh_games", ()),
+            games=RunGames(**known.get("games", {})),
         )
 
     def has_newer_best(self, candidate: str) -> bool:

@@ -280,8 +280,6 @@ def test_a_campaign_whose_games_are_all_excluded_waits_for_new_ones():
     play(queue, 1, "w7")
     create(queue, work_type="training", games=10, window=1, max_attempts=1)
     queue.done(ops.DistrustNode("w7"))
-    item = grant(queue, "w1", "training")
-    queue.done(ops.Fail(item["work_id"], item["lease"]["token"], "no games", retryable=False))
     assert queue.claim() == []
     play(queue, 2)
     assert files_of(queue, grant(queue, "w1", "training")) == [2]

@@ -14,7 +14,7 @@ from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, lag, loops
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import SEPARATOR, key_of, span_of
+from ringraft.state.training.datasets import SEPARATOR, USABLE_SINCE, key_of, span_of
 from ringraft.state.training.decide import play
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import GENERATIONS_SINCE
@@ -130,7 +130,9 @@ def with_trained(
     if model is None:
         return ledger.records()
     given = sha256_of(unpacked_map(end.result).get("from_model")) or sha256_of(unpacked_map(new.config).get("model"))
-    if resumes:
+    # A state without a generation was imported, or left by a training that gave no model. ``line_of`` takes it for
+    # a state of the given model, and the window was chosen by that.
+    if resumes and (ledger.ancestry.state_of or tables.version < USABLE_SINCE):
         parent = ledger.get(ledger.ancestry.state_of)
         origin = (key, ledger.ancestry.state_of, parent.model if parent is not None else b"")
     else:

@@ -14,7 +14,7 @@ from ringraft.state.model import FailureCause
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import End, Item
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, excluded_games, fixed_window, key_of
+from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, excluded_games, fixed_window, key_of, rules_for
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, NEW_GAMES_SINCE, GamesUse, health_of
@@ -157,7 +157,8 @@ def _with_trained(
     if has_trained:
         used = max(0, end - max(first, decided))
         if used and window.left_out is not None:
-            used = max(0, used - excluded_games(tables, dataset, max(first, decided), window.span.end.items))
+            rules = rules_for(tables, item.spec.new)
+            used = max(0, used - excluded_games(tables, dataset, max(first, decided), window.span.end.items, rules))
         use = GamesUse(use.unused, used, min(TOTAL_MAX, round(games * passes)))
     return replace(
         health,

@@ -1,4 +1,4 @@
-"""Creates the items of a loop with an end. Their ids and seeds are the same in every release."""
+"""Creates the items of a loop with an end. Their ids, and their seeds on a new run, are the same in every release."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Items:
             fields = {
                 "num_games": min(loop.games_per_item, games - first),
                 "simulations": simulations,
-                "seed": derived_seed(seed, self.progress.generation + later, first, bits=53),
+                "seed": derived_seed(seed, self.progress.generation + later, first, *self.progress.past, bits=53),
             }
             items.append(self._with_model(f"{self.name}.{part}.{first}", "selfplay", fields, player))
         return _with_origin(items, self._number + later, Purpose.PLAY)
@@ -50,7 +50,9 @@ class Items:
         fields = {
             "files": progress.files,
             "epochs": self.loop.settings.epochs,
-            "seed": derived_seed(self.loop.seed, "train", progress.generation, *progress.retrained, bits=53),
+            "seed": derived_seed(
+                self.loop.seed, *progress.past, "train", progress.generation, *progress.retrained, bits=53
+            ),
         }
         item = self._with_model(self.training_id, "training", fields, progress.best)
         if progress.files is None and not self.loop.game.trainer_plays:
@@ -108,7 +110,7 @@ class Items:
         max_lag = self.loop.settings.max_lag
         if max_lag is None:
             return self.progress.best
-        return choose_player(self.progress.best or "", self.loop.judge.standing.trainer_line, max_lag) or None
+        return choose_player(self.progress.best or "", self.loop.judge.standing.games.trainer_line, max_lag) or None
 
     @property
     def _number(self) -> int:

@@ -19,7 +19,14 @@ from ringraft.state.legacy import file_lists, ids
 from ringraft.state.model import Purpose
 from ringraft.state.times import rfc3339
 from ringraft.state.training.cycle import Cycle
-from ringraft.state.training.results import game_files, games_played, trained_model, wants_more_games, with_replaced
+from ringraft.state.training.results import (
+    data_files,
+    game_files,
+    games_played,
+    trained_model,
+    wants_more_games,
+    with_replaced,
+)
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking, gate
 from ringraft.training.planners.judging import Gate, Item, Judge, Standing
@@ -79,6 +86,8 @@ class Turn:
         self._plays = loop.has_selfplay
         self._has_games = progress.step in (AFTER_TRAINING, AFTER_GATE)
         """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
+        self._kept_games = 0
+        """The games of the current generation that stay usable, while the others are played again."""
         self._has_begun = progress.step != END
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
         self._rating_games: list[Item] = []
@@ -95,24 +104,33 @@ class Turn:
 
     def add_due_work(self) -> Step:
         progress = self._progress
-        if self._has_games and (progress.best or "") in self._standing.without_fresh_games:
-            self._drop_games()
+        self._drop_unusable_games()
         cycle = self._cycle()
         if cycle.is_over:
             return self._add_last_matches()
         if not cycle.is_training_due:
             return self._wait_for(self._items.make_games(cycle.games_wanted or 0), AFTER_PLAY)
+        if self._standing.games.is_empty:
+            return self._wait_for_others_games("", 0, self._standing.games.wall_ms)
         items = self._items.make_training()
         # The next games wait for the first model, and those beside a training's first try are enough.
         if self._plays and progress.best and not progress.tries:
             items += self._items.make_games(cycle.with_training().games_wanted or 0, later=1)
         return self._wait_for(items, AFTER_TRAINING)
 
-    def _drop_games(self) -> None:
-        """Play the generation's games again, because they are excluded or exceed ``max_lag``."""
-        self._has_games = False
-        self._progress.repeats += 1
-        self._progress.played = 0
+    def _drop_unusable_games(self) -> None:
+        """Play as many of the generation's games again as are excluded or deleted, or exceed ``max_lag``."""
+        progress = self._progress
+        if not (self._has_games and self._plays) or progress.files is not None:
+            return
+        needed = min(progress.played, self._settings.num_games)
+        if self._settings.max_lag is not None:
+            needed = max(1, needed)
+        usable = self._standing.games.count_usable(progress.last_number, progress.best or "")
+        if usable is not None and usable < needed:
+            self._has_games = False
+            self._kept_games = progress.played = usable
+            progress.repeats += 1
 
     def _cycle(self) -> Cycle:
         """The loop is one that plays a generation ahead if ``max_lag`` allows it, and stops."""
@@ -120,7 +138,7 @@ class Turn:
         generations_left = self._settings.generations - self._progress.generation
         return Cycle(
             games_per_training=games,
-            new_games=games if self._has_games or not self._plays else 0,
+            new_games=games if self._has_games or not self._plays else self._kept_games,
             lead_games=games,
             trainings_left=max(generations_left, 1 if self._has_begun else 0),
             max_lag=self._settings.max_lag,
@@ -172,6 +190,8 @@ class Turn:
         game = self._loop.game
         standing = self._standing
         takes_best = game.description.loops_take_best or game.experiment
+        if self._settings.seed is not None and any(standing.games.past):
+            self._progress.past = standing.games.past
         model = self._settings.model
         if takes_best and "model" not in self._settings.given:
             model = standing.best
@@ -248,7 +268,8 @@ class Turn:
             own_files = game_files(item.result, item.artifacts)
             if own_files and item.state == "COMPLETED":
                 files += [file.hex() for file in own_files]
-                games += games_played(item.result, item.config)
+                if data_files(item.result, item.artifacts):
+                    games += games_played(item.result, item.config)
         if played and not files:
             return None
         progress = self._progress
@@ -273,7 +294,8 @@ class Turn:
         if training.window is not None:
             progress.window_files = training.window["files"]
         if wants_more_games(training.reported) and self._settings.games_from:
-            return self._wait_for_others_games(work_id, training)
+            total_games = (training.window or {}).get("total_games", 0)
+            return self._wait_for_others_games(work_id, total_games, training.finished_wall_ms)
         progress.waited = None
         if wants_more_games(training.reported):
             progress.repeats += 1
@@ -289,21 +311,24 @@ class Turn:
             return self._fail("the training failed", work_id, training.fault(MODEL))
         return None
 
-    def _wait_for_others_games(self, work_id: str, training: FinishedItem) -> Step:
-        """Train again later, when the other run has played more. A training gets its window when it is added."""
-        games = (training.window or {}).get("total_games", 0)
+    def _wait_for_others_games(self, work_id: str, games: int, since_wall_ms: int) -> Step:
+        """Train later, when the other run has more than ``games``. A training gets its window when it is added.
+
+        ``work_id`` is the training that had too little data. It is empty if there were no games to start one.
+        """
         waits, idle_waits, games_before = self._progress.waited or (0, 0, games)
         if games != games_before:
             idle_waits = 0
         if idle_waits >= IDLE_WAITS_MAX:
             source = self._settings.games_from
-            why = f"{work_id} had too little new data, and {source} plays no more: resume when it does"
+            lack = f"{work_id} had too little new data" if work_id else "there is no game to train on"
+            why = f"{lack}, and {source} plays no more: resume when it does"
             return Step(self._report("failed", why=why, failed_item=work_id))
         self._progress.repeats += 1
         self._progress.waited = [waits + 1, idle_waits + 1, games]
         step = self._wait_for((), AFTER_PLAY)
         wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
-        return replace(step, then={**(step.then or {}), "not_before": rfc3339(training.finished_wall_ms + wait_ms)})
+        return replace(step, then={**(step.then or {}), "not_before": rfc3339(since_wall_ms + wait_ms)})
 
     def _record_model(self, model: str, result: Mapping[str, Any]) -> Step | None:
         progress = self._progress

@@ -40,6 +40,8 @@ class Progress:
     """How often the best model had been set from outside when the last step was taken."""
     repeats: int = 0
     """How often work was repeated, which needs new ids and seeds."""
+    past: Sequence[int] = ()
+    """``RunGames.past`` at the start of a loop with a ``seed``, unless its run was new. It is a part of the seeds."""
 
     played: int = 0
     ahead: int = 0
@@ -84,6 +86,11 @@ class Progress:
     def number(self) -> int:
         """The run's number of the current generation."""
         return max(1, self.first_generation) + self.generation
+
+    @property
+    def last_number(self) -> int:
+        """The run's number of the last generation that the loop has judged; 0 before the first."""
+        return int(self.history[-1].get("number", 0)) if self.history else 0
 
     def renumber(self, number: int) -> None:
         """Give the current generation at least this number. The run also numbers the models that others add."""

@@ -1,0 +1,203 @@
+"""Finds a running loop that does not train, whatever the cause, and says what it waits for.
+
+A loop has *stalled* if it has spent far more games or time since its last training than its generations take. One whose
+training or gate is running never has: ``scheduling.hangs`` judges running items.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, pairwise, takewhile
+from typing import Final, NamedTuple
+
+from ringraft.state.model import Purpose
+from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, is_for_leader
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
+from ringraft.state.training.campaigns import counted_games, cycle_of, idle_because
+from ringraft.state.training.cycle import Cycle
+from ringraft.state.training.datasets import games_of, key_of, newest_first, source_of, span_of
+from ringraft.state.training.exclusions import filter_of
+from ringraft.state.training.loops import campaign_id, game_version, live_items, purpose_of
+from ringraft.state.training.runs import SELFPLAY
+from ringraft.training.history.loops import run_or_id, settings_of
+
+STALL_FACTOR: Final = 5
+"""A loop has stalled after this many times the games or the time of its longest recent generation."""
+STALL_MIN_MS: Final = 60_000
+RECENT_GENERATIONS: Final = 5
+GENERATIONS_MIN: Final = 3
+"""With fewer generations the usual time is unknown. The first ones are often unlike the others."""
+IDLE_MS: Final = 3_600_000
+"""While it is unknown, a loop has stalled if nothing has run for it for this long."""
+ITEMS_READ_MAX: Final = 10_000
+
+
+class Stall(NamedTuple):
+    why: str
+    fix: str
+    """As in a ``Problem``."""
+    since_wall_ms: int
+
+
+def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
+    """Return why a running loop does not train; None if it does, or has not waited for long."""
+    if loop.state != ACTIVE:
+        return None
+    trained_ms = [generation.wall_ms for generation in _recent_generations(tables, loop)]
+    since_ms = max(loop.changed_wall_ms, _last_run_wall_ms(tables, loop, "training"), *trained_ms)
+    if wall_ms - since_ms < STALL_MIN_MS:
+        return None
+    running = {purpose_of(item) for item in live_items(tables, loop.loop_id) if item.is_leased}
+    if not running.isdisjoint((Purpose.TRAIN, Purpose.GATE, Purpose.TEST)):
+        return None
+    spent = _too_many_games(tables, loop, since_ms, wall_ms) or _too_much_time(tables, loop, since_ms, wall_ms)
+    if spent is None:
+        return None
+    awaited, fix = _awaited(tables, loop)
+    return Stall(f"it has had no training {spent}: {awaited}", fix, since_ms)
+
+
+def why_waits_for_training(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | None:
+    """Return the ``why`` of a running loop that has stalled, or is sure to."""
+    if (stall := stall_of(tables, loop, wall_ms)) is not None:
+        return f"{stall.why}; {stall.fix}"
+    if loop.state == ACTIVE and _has_lost_source(tables, loop):
+        return "; ".join(_awaited(tables, loop))
+    return None
+
+
+# -- whether it has stalled ----------------------------------------------------------------------------------------
+
+
+def _last_run_wall_ms(tables: Tables, loop: LoopRecord, work_type: str) -> int:
+    """Return when the run last completed such an item, or 0. A training counts also if it gave no model."""
+    stage = tables.stages.get((loop.key, work_type))
+    return 0 if stage is None else tables.wall_ms - (tables.log_ms - stage.runs[-1].ended_log_ms)
+
+
+def _recent_generations(tables: Tables, loop: LoopRecord) -> list[GenerationRecord]:
+    """Return the newest trained generations since the loop's settings, state or code last changed, oldest first."""
+    numbers = generations.numbers(tables, loop.key)[-RECENT_GENERATIONS - 1 :]
+    version = game_version(tables, loop)
+    return [
+        generation
+        for generation in (tables.generations[loop.key, number] for number in numbers)
+        if generation.work_id and generation.wall_ms >= loop.changed_wall_ms and generation.game_version == version
+    ]
+
+
+def _too_many_games(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: int) -> str | None:
+    cycle = _cycle(tables, loop)
+    usual = settings_of(loop).num_games
+    if cycle is not None and not cycle.lacks_games:
+        if wall_ms - _last_run_wall_ms(tables, loop, "evaluation") < STALL_MIN_MS:
+            return None  # Games pile up during a long gate, and its next item or the training is about to start.
+        ends = [span.end.games for span in map(span_of, _recent_generations(tables, loop)) if span is not None]
+        usual = max([usual, *(later - earlier for earlier, later in pairwise(ends))])
+    if loop.order is not None:
+        # On a large fleet, more games than a generation needs may end at once.
+        usual = max(usual, tables.tallies[campaign_id(loop.order.play)].open)
+    # The others' games do not count towards the trainings of a loop with an end.
+    prefix = "" if loop.is_endless else f"{loop.loop_id}."
+    newest = islice(newest_first(tables, games_of(tables, loop.key)), ITEMS_READ_MAX)
+    games = 0
+    for played in takewhile(lambda played: played.wall_ms > since_ms, newest):
+        if played.origin.work_id and played.origin.work_id.startswith(prefix):
+            games += played.games
+        if games > STALL_FACTOR * usual:
+            return f"in over {STALL_FACTOR * usual:,} games, while a generation takes {usual:,}"
+    return None
+
+
+def _too_much_time(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: int) -> str | None:
+    waited = f"for {(wall_ms - since_ms) / 60_000:,.0f} min"
+    if _has_lost_source(tables, loop):
+        return waited
+    took_ms = [later.wall_ms - earlier.wall_ms for earlier, later in pairwise(_recent_generations(tables, loop))]
+    if len(took_ms) >= GENERATIONS_MIN:
+        if wall_ms - since_ms <= STALL_FACTOR * max(took_ms):
+            return None
+        return f"{waited}, while a generation takes up to {max(took_ms) / 1000:,.0f} s"
+    active_ms = max(since_ms, games_of(tables, loop.key).next_wall_ms, _last_run_wall_ms(tables, loop, "evaluation"))
+    keys = (loop.key, source_of(tables, loop.key))
+    loop_ids = [other.loop_id for other in tables.loops.values() if other.key in keys and not other.has_ended]
+    if wall_ms - active_ms <= IDLE_MS:
+        return None
+    if any(item.is_leased for loop_id in loop_ids for item in live_items(tables, loop_id)):
+        return None
+    return waited
+
+
+def _cycle(tables: Tables, loop: LoopRecord) -> Cycle | None:
+    if loop.order is None:
+        return None
+    return cycle_of(tables, loop.order.train, tables.tallies[campaign_id(loop.order.train)])
+
+
+def _has_lost_source(tables: Tables, loop: LoopRecord) -> bool:
+    """Return whether an endless loop lacks games of another run, whose loops and campaigns have all stopped."""
+    source, cycle = source_of(tables, loop.key), _cycle(tables, loop)
+    if source == loop.key or cycle is None or cycle.is_training or not cycle.lacks_games:
+        return False
+    states = [other.state for other in tables.loops.values() if other.key == source]
+    for campaign in tables.campaigns.values():
+        if campaign.order.work_type == SELFPLAY and key_of(campaign.order) == source:
+            states.append(campaign.state)
+    return bool(states) and ACTIVE not in states
+
+
+# -- what it waits for ---------------------------------------------------------------------------------------------
+
+
+def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
+    """Return what a loop waits for, and what to do about it."""
+    cycle = _cycle(tables, loop)
+    if loop.order is None or cycle is None:
+        return _awaited_by_step(tables, loop)
+    name, source = campaign_id(loop.order.train), source_of(tables, loop.key)
+    if cycle.is_training or not cycle.lacks_games:
+        awaited = idle_because(tables, tables.campaigns[name]) or "its training waits for a free worker"
+        return awaited, _see_items(loop)
+    awaited = f"it waits for {cycle.games_per_training - cycle.new_games:,} more games of {source}"
+    if _has_lost_source(tables, loop):
+        own_games = f"ringraft loop set {run_or_id(tables, loop)} games_from=null"
+        fix = f"start or resume a loop of {source}, or let this one play its own games with {own_games}"
+        return f"{awaited}, which no loop or campaign plays any more", fix
+    unusable = counted_games(tables.tallies[name]) - cycle.new_games
+    if unusable >= cycle.games_per_training:
+        return f"{awaited}, because {unusable:,} new ones are {_unusable_as(loop)}", _see_games(source)
+    if source != loop.key:
+        return awaited, f"see why {source} plays so few with ringraft loop list"
+    if why := idle_because(tables, tables.campaigns[campaign_id(loop.order.play)]):
+        awaited += f", and its self-play waits: {why}"
+    return awaited, _see_items(loop)
+
+
+def _awaited_by_step(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
+    source = source_of(tables, loop.key)
+    items = [item for item in live_items(tables, loop.loop_id) if not is_for_leader(item.spec)]
+    if not items and source != loop.key:
+        return f"it waits for more games of {source}", f"see why {source} plays so few with ringraft loop list"
+    if not items:
+        return f"it waits for its step {loop.step}", f"see ringraft work show {loop.step}"
+    oldest = items[0]
+    doing = "runs" if oldest.is_leased else "waits for a free worker"
+    awaited = f"it waits for its {oldest.spec.new.work_type} items, of which {oldest.spec.work_id} {doing}"
+    dataset = games_of(tables, loop.key)
+    newest = next(newest_first(tables, dataset), None)
+    if newest is not None and filter_of(tables, dataset).excludes(dataset.totals.items - 1, newest):
+        return f"{awaited}, and its newest games are excluded", _see_games(source)
+    return awaited, _see_items(loop)
+
+
+def _unusable_as(loop: LoopRecord) -> str:
+    max_lag = settings_of(loop).max_lag
+    return "excluded or not listed" if max_lag is None else f"excluded, not listed or too old for max_lag={max_lag}"
+
+
+def _see_items(loop: LoopRecord) -> str:
+    return f"see its items with ringraft work list --group {loop.loop_id}"
+
+
+def _see_games(source: str) -> str:
+    return f"include the games again, or change what plays them; see ringraft dataset show {source}"
