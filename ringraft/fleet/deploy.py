@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ringraft.fleet.certificates import CA_FILE, Certificates, is_shared, serves_expired
+from ringraft.fleet.certificates import CA_FILE, CA_KEY_FILE, Certificates, is_shared, serves_expired
 from ringraft.fleet.credentials import credential_of, provider_keys_of, store_keys_of
 from ringraft.fleet.drift import SECRET, Equipment, restart_notice, settings_files, unapplied
 from ringraft.fleet.fanout import HostPool, Result
@@ -18,7 +18,7 @@ from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import SignatureError, check
-from ringraft.fleet.survey import ask, is_healthy, probe, running_scheme, view
+from ringraft.fleet.survey import ask, deployed_scheme, is_healthy, probe, view
 from ringraft.fleet.unit import STOP_S, WORKER_STOP_S, unit_text
 from ringraft.tls.authority import InvalidAuthority
 
@@ -48,8 +48,13 @@ class Deployment:
     """The URL scheme of the running cluster, ``http`` or ``https``. New nodes must use the same."""
 
     def for_scheme(self, scheme: str | None) -> Deployment:
-        """Adapt this deployment to the running cluster's URL ``scheme``, which is None if no node runs."""
+        """Adapt this deployment to the cluster's URL ``scheme``, which is None for a new cluster.
+
+        If the authority's key is kept elsewhere, the cluster uses TLS, and hosts keep their certificates.
+        """
         can_sign = self.certificates is not None and self.certificates.can_sign
+        if scheme is None and self.certificates is not None and self.certificates.has_authority and not can_sign:
+            scheme = "https"
         has_use = scheme is None or (scheme == "https" and can_sign)
         return replace(self, scheme=scheme, certificates=self.certificates if has_use else None)
 
@@ -66,7 +71,7 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
     it through a membership change.
     """
     current_view = await view(pool, plan.cluster.voters)
-    plan = plan.for_scheme(current_view.scheme or await running_scheme(pool, plan.cluster.voters))
+    plan = plan.for_scheme(current_view.scheme or await deployed_scheme(pool, plan.cluster.voters))
     voting = [
         host for host in plan.cluster.voters if current_view.leader_id is not None and host.name in current_view.voters
     ]
@@ -191,8 +196,8 @@ async def configure(
     if plan.scheme == "https" and not has_tls:
         raise HostFailed(
             Kind.FAILED,
-            "the cluster uses TLS, but its certificate authority is not on this machine; pass its directory "
-            "with --tls DIR",
+            "the cluster uses TLS, but the key of its certificate authority is not on this machine; pass the "
+            f"directory that has {CA_FILE} and {CA_KEY_FILE} with --tls DIR",
         )
     if plan.scheme == "http" and probed["authority"] is not None:
         raise HostFailed(

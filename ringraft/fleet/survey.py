@@ -181,12 +181,25 @@ async def running_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
     A cluster that does not respond is not a new cluster. A node configured with another scheme would be cut off at its
     next start.
     """
+    return _scheme_of_running(await _reachable_probes(pool, voters))
 
+
+async def deployed_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
+    """Return the running voters' scheme, or else ``https`` if a stopped one trusts an authority, or else None."""
+    probes = await _reachable_probes(pool, voters)
+    return _scheme_of_running(probes) or ("https" if any(probed["authority"] for probed in probes) else None)
+
+
+def _scheme_of_running(probes: Sequence[Mapping[str, Any]]) -> str | None:
+    running = [probed for probed in probes if probed["pid"] is not None]
+    return min(("https" if probed["authority"] else "http" for probed in running), default=None)
+
+
+async def _reachable_probes(pool: HostPool, hosts: Sequence[Host]) -> list[Mapping[str, Any]]:
     async def query(host: Host) -> Result:
         return Result(host.name, "", facts=await probe(pool, host))
 
-    found = [result.facts for result in await pool.each(voters, query, is_quiet=True) if result.is_ok]
-    return min(("https" if one["authority"] else "http" for one in found if one["pid"] is not None), default=None)
+    return [result.facts for result in await pool.each(hosts, query, is_quiet=True) if result.is_ok]
 
 
 async def joined_workers(pool: HostPool, voters: Sequence[Host]) -> set[str]:

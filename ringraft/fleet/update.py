@@ -32,7 +32,7 @@ from ringraft.fleet.onhost.settings import SETTINGS_FILES
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollback import installed_release, newest_update, release_before
 from ringraft.fleet.rollout import View, Wave, is_caught_up, stop_blocker, successor, waves
-from ringraft.fleet.survey import ask, probe, running_scheme, view
+from ringraft.fleet.survey import ask, deployed_scheme, probe, view
 from ringraft.fleet.unit import STOP_S
 from ringraft.fleet.way_back import announced_versions, settings_fault, too_old
 
@@ -117,7 +117,7 @@ class Update:
         """Install everywhere, then restart wave by wave. Return a result for every host."""
         if self.plan.configures:
             answered = (await view(self.pool, self.voters)).scheme
-            self.plan = self.plan.for_scheme(answered or await running_scheme(self.pool, self.voters))
+            self.plan = self.plan.for_scheme(answered or await deployed_scheme(self.pool, self.voters))
         self._announced = await announced_versions(self.pool, self.voters)
         if self.is_rollback and self.back_to is None:
             self.undone = await newest_update(self.pool, self.hosts)

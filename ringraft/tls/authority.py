@@ -6,11 +6,13 @@ import datetime
 import ipaddress
 import os
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import (
@@ -113,6 +115,19 @@ def check_host(host: str) -> str:
 def describe(pem: bytes) -> list[dict[str, Any]]:
     """Describe each certificate in a PEM file. Raises ValueError if there is none."""
     return [_described(found) for found in x509.load_pem_x509_certificates(pem)]
+
+
+def is_issued_by(pem: bytes, authorities: bytes) -> bool:
+    """Whether one of ``authorities`` has signed the first certificate of a PEM file. Raises InvalidAuthority."""
+    try:
+        certificate, issuers = x509.load_pem_x509_certificate(pem), x509.load_pem_x509_certificates(authorities)
+    except ValueError as fault:
+        raise InvalidAuthority(f"the CA file is not a certificate: {fault}") from fault
+    for issuer in issuers:
+        with suppress(ValueError, TypeError, InvalidSignature):
+            certificate.verify_directly_issued_by(issuer)
+            return True
+    return False
 
 
 def write(path: Path, content: bytes, *, is_secret: bool) -> None:

@@ -43,3 +43,8 @@ def peer_identity(certificate: Mapping[str, Any] | None) -> PeerIdentity | None:
         return None
     subject = [pair for part in (certificate or {}).get("subject", ()) for pair in part]
     return PeerIdentity(names[0].removesuffix(SUFFIX), ("organizationalUnitName", VOTER) in subject)
+
+
+def names_authority_files(node_id: str) -> bool:
+    """Whether a node's files in a directory of certificates would be ca.pem and ca.key. Some disks ignore case."""
+    return node_id.lower() == "ca"

@@ -7,13 +7,15 @@ from typing import Any
 
 import pytest
 import yaml
+from cryptography import x509
 
 from ringraft.fleet.certificates import Certificates, is_shared
-from ringraft.fleet.deploy import Deployment, configure
+from ringraft.fleet.deploy import Deployment, configure, deploy
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed
 from ringraft.settings.tree import NodeEntry
-from ringraft.tls.authority import describe
+from ringraft.tls.authority import InvalidAuthority, describe
+from tests.fleet.fake_hosts import FakeFleet
 
 N1 = Host("n1", NodeEntry("192.0.2.1"), is_voter=True)
 W1 = Host("w1", NodeEntry("w1.example"), is_voter=False)
@@ -99,3 +101,49 @@ def test_ca_files_overlap_during_a_rotation(tmp_path: Path) -> None:
     assert is_shared(new + old, old)
     assert is_shared(new, new + old)
     assert not is_shared(new, old)
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+async def test_an_authority_whose_key_is_offline_is_kept_while_no_node_runs(tmp_path: Path) -> None:
+    machine = FakeHost()
+    await machine.deploy(plan(tmp_path))
+    (tmp_path / "ca.key").unlink()
+    here, there = contents(tmp_path), dict(machine.files)
+    await machine.deploy(plan(tmp_path).for_scheme(None))
+    with pytest.raises(HostFailed, match=r"has ca\.pem and ca\.key"):
+        await FakeHost().deploy(plan(tmp_path).for_scheme(None), W1)
+    with pytest.raises(OSError, match=r"ca\.key"):
+        Certificates(tmp_path).files(W1)
+    assert (contents(tmp_path), machine.files) == (here, there)
+
+
+def test_a_certificate_of_another_authority_is_issued_again(tmp_path: Path) -> None:
+    old, new = Certificates(tmp_path / "old"), Certificates(tmp_path / "new")
+    before, authority = old.files(N1), new.files(N1)["ca.pem"]
+    (old.directory / "ca.key").write_bytes((new.directory / "ca.key").read_bytes())
+    (old.directory / "ca.pem").write_text(authority + before["ca.pem"])
+    assert old.files(N1)["node.pem"] == before["node.pem"], "both are trusted during a rotation"
+    (old.directory / "ca.pem").write_text(authority)
+    issued = x509.load_pem_x509_certificate(old.files(N1)["node.pem"].encode())
+    issued.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.encode()))
+
+
+def test_a_host_named_ca_does_not_replace_the_authority(tmp_path: Path) -> None:
+    Certificates(tmp_path).files(N1)
+    before = contents(tmp_path)
+    with pytest.raises(InvalidAuthority, match="rename the host ca"):
+        Certificates(tmp_path).files(Host("ca", NodeEntry("192.0.2.9"), is_voter=False))
+    assert contents(tmp_path) == before
+
+
+async def test_stopped_voters_that_trust_an_authority_get_no_new_one(tmp_path: Path) -> None:
+    fleet = FakeFleet(tmp_path, "n1")
+    fleet.running["n1"], fleet.authorities["n1"] = None, Certificates(tmp_path / "tls").files(N1)["ca.pem"]
+    elsewhere = Certificates(tmp_path / "elsewhere")
+    async with fleet.pool() as pool:
+        wanted = Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0, certificates=elsewhere)
+        (result,) = await deploy(pool, fleet.hosts, wanted)
+    assert result.is_ok and not elsewhere.directory.exists()

@@ -57,6 +57,16 @@ def test_files_are_overwritten_only_with_replace(here: Path, capsys: pytest.Capt
     assert (here / "n1.pem").read_bytes() != before["n1.pem"]
 
 
+def test_no_command_replaces_a_part_of_the_authority(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    tls(capsys, "ca")
+    authority = (here / "ca.pem").read_bytes()
+    assert "would replace ca.pem" in tls(capsys, "cert", "ca", "--replace", code=2)[1]
+    (here / "ca.key").unlink()
+    assert "use another --dir" in tls(capsys, "ca", code=2)[1]
+    assert "ca.key is missing; put it back" in tls(capsys, "cert", "n1", code=2)[1]
+    assert {path.name: path.read_bytes() for path in here.iterdir()} == {"ca.pem": authority}
+
+
 @pytest.mark.parametrize(
     ("words", "why"),
     [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 from collections.abc import Callable
 from pathlib import Path
@@ -65,6 +66,10 @@ def ca(directory: Path, days: float) -> int:
     """
     from ringraft.tls.authority import make_authority
 
+    for path in (directory / CA_KEY_FILE, directory / CA_FILE):
+        if os.path.lexists(path):
+            message = f"{path} already exists and was not changed; use another --dir for a new CA"
+            raise CommandFailed(ExitCode.USAGE, message)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     made = make_authority(f"ringraft {secrets.token_hex(4)}", days=days)
     _write_file(directory / CA_KEY_FILE, made.key, is_secret=True)
@@ -89,7 +94,7 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
     """
     from ringraft.settings.convert import Fault, convert
     from ringraft.tls.authority import check_host
-    from ringraft.tls.names import is_valid_in_certificate
+    from ringraft.tls.names import is_valid_in_certificate, names_authority_files
 
     try:
         convert("node.node_id", node_id, text=True)
@@ -99,6 +104,8 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
         raise CommandFailed(ExitCode.USAGE, f"{node_id}: {fault}") from None
     if not is_valid_in_certificate(node_id):
         raise CommandFailed(ExitCode.USAGE, f"{node_id} is not a valid TLS name: it has an empty part between dots")
+    if names_authority_files(node_id):
+        raise CommandFailed(ExitCode.USAGE, f"{node_id} would replace {CA_FILE} and {CA_KEY_FILE}; use another node id")
     made = read_authority(directory).issue(node_id, hosts, is_voter=not is_worker, days=days)
     certificate, key = directory / f"{node_id}.pem", directory / f"{node_id}.key"
     _write_file(key, made.key, is_secret=True, replaces=replace)
@@ -144,9 +151,9 @@ def read_authority(directory: Path) -> Authority:
         found = KeyPair((directory / CA_FILE).read_bytes(), (directory / CA_KEY_FILE).read_bytes())
         return Authority(found)
     except FileNotFoundError as fault:
-        raise CommandFailed(
-            ExitCode.USAGE, f"{fault.filename} is missing; create the CA with: ringraft tls ca"
-        ) from None
+        has_part = (directory / CA_FILE).exists() or (directory / CA_KEY_FILE).exists()
+        fix = "put it back to issue certificates" if has_part else "create the CA with: ringraft tls ca"
+        raise CommandFailed(ExitCode.USAGE, f"{fault.filename} is missing; {fix}") from None
     except (OSError, InvalidAuthority) as fault:
         raise CommandFailed(ExitCode.USAGE, f"the CA in {directory} cannot be used: {fault}") from None
 
@@ -156,8 +163,9 @@ def _write_file(path: Path, content: bytes, *, is_secret: bool, replaces: bool =
     from ringraft.tls.authority import write
 
     if path.exists() and not replaces:
-        again = "use another --dir for a new CA" if path.name == CA_KEY_FILE else "pass --replace to overwrite it"
-        raise CommandFailed(ExitCode.USAGE, f"{path} already exists and was not changed; {again}")
+        raise CommandFailed(
+            ExitCode.USAGE, f"{path} already exists and was not changed; pass --replace to overwrite it"
+        )
     try:
         write(path, content, is_secret=is_secret)
     except OSError as fault:
