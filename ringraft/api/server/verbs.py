@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from ringraft.api.games import item_warnings, lineage_warnings, match_conditions, model_names, variants
 from ringraft.api.server import run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
+from ringraft.api.server.older_workers import with_true_cause
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched
 from ringraft.auth.principals import Principal, Role
@@ -466,7 +467,7 @@ def _fail(body: Body, principal: Principal) -> Op:
     return Fail(
         body["work_id"],
         body["token"],
-        body["error"],
+        with_true_cause(body["error"]),
         body.get("retryable") is not False,
         principal.node_id,
         _cause(body["cause"]) if "cause" in body else None,

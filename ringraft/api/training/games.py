@@ -27,6 +27,7 @@ from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
@@ -101,6 +102,7 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
             path = node.files.store.path(sha256)
             data = await asyncio.to_thread(read_member, path, manifest.FILE_NAME, manifest.BYTES_MAX)
             game = await asyncio.to_thread(manifest.parse, data)
+            _require_upgraded_voters(call, registration(game, sha256, call.principal))
             await node.transfers.deliver(sha256)
     except TimeoutError:
         raise Problem("starting", f"bundle {sha256} is still being copied; send the request again") from None
@@ -114,6 +116,13 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
         )
         raise Problem("invalid_field", message)
     return game
+
+
+def _require_upgraded_voters(call: Call, op: AddGame) -> None:
+    """Raise Problem if older voters remain. Copying would hide that cause, because it waits for one that restarts."""
+    supported = fit_to_version(call.command(ADDED, op), call.node.replica.machine.voter_table)
+    if isinstance(supported, Rejected):
+        raise problem_from_rejection(supported)
 
 
 def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> AddGame:
