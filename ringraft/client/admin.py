@@ -48,7 +48,10 @@ class Admin(Subject):
         *,
         stall_s: float,
         reads_version: int | None = None,
+        start_over: Callable[[], None] | None = None,
     ) -> None:
         """Pass a backup to ``take`` in chunks. See ``Client.download``."""
         headers = {} if reads_version is None else {VERSION_HEADER: str(reads_version)}
-        await self.client.download("/admin/backup", take, params=params, headers=headers, stall_s=stall_s)
+        await self.client.download(
+            "/admin/backup", take, params=params, headers=headers, stall_s=stall_s, start_over=start_over
+        )

@@ -8,8 +8,8 @@ import random
 import secrets
 import ssl
 import time
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -17,13 +17,15 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode, urlsplit
 
 import aiohttp
+from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.connector import LifoConnector
-from ringraft.client.errors import OVERLOADED, ApiError, ClientError, Unreachable
+from ringraft.client.errors import OVERLOADED, ApiError, ClientError, Unreachable, needs_upgrade
 from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
+from ringraft.client.waits import Waits
 from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
 from ringraft.reach.proxies import BODY_LIMIT_CAUSE, NoNodeBehindProxy, is_body_limit, require_node
@@ -48,6 +50,7 @@ NODE_TIMEOUT_MAX_S: Final = 30.0
 CONNECTIONS_MAX: Final = 256
 SPEAKS_TLS: Final = "it speaks TLS; use https:// and --ca-file"
 HUNG_UP: Final = "it closed the connection without an answer; if that goes on, see the node's log"
+BROKE_OFF: Final = "the connection broke before the whole answer had arrived"
 UNTRUSTED: Final = "its certificate is not trusted"
 UNKNOWN_AUTHORITY_FIX: Final = "pass the cluster's CA with --ca-file"
 CERTIFICATE_FIXES: Final = {
@@ -122,6 +125,7 @@ class Client:
         self._trusted = set(self.addresses)
         self.timeout_s = timeout_s
         self.rng = rng or random.Random()
+        self.waits = Waits()
         self._token = token if callable(token) else _credential(token)
         self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
@@ -248,43 +252,46 @@ class Client:
         hint: str | None = None
         tries = 0
         unknown = False
-        while True:
-            target = base_url(self.url(address)) if address else hint or self.addresses[self._current]
-            left_s = max(0.0, end_s - now_s())
-            try_s = left_s if alone else min(left_s, wait_s + max(TRY_S, self._try_s, self._patience_s))
-            headers["X-Ringraft-Timeout"] = f"{min(NODE_TIMEOUT_MAX_S, max(0.1, try_s - wait_s - ANSWER_MARGIN_S)):g}"
-            # The cluster's ids may become known between retries.
-            headers |= {name: value for name, read in self._cluster_headers.items() if (value := read())}
-            failure: ClientError
-            try:
-                url, all_headers = URL(target + path + query, encoded=True), headers | self._credential(target)
-                answer = await self._once(method, url, data, all_headers, try_s)
-                if hint is not None and address is None:
-                    self.prefer(hint)
-                return answer
-            except Unreachable as error:
-                failure = error
-                unknown = unknown or error.outcome == "unknown"
-                again = repeatable or error.outcome == "not_applied"
-            except ApiError as error:
-                failure = error
-                unknown = unknown or error.outcome == "unknown"
-                again = error.retryable and (repeatable or error.outcome == "not_applied")
-            if not again:
-                if unknown and path in BY_TOKEN:
-                    # Without a key, the retry may have been refused because the first try was applied.
-                    failure.outcome = "unknown"
-                raise failure
-            if hint is None and address is None and not _is_leader_overloaded(failure):
-                self._next_address(target)
-            tries += 1
-            hint = self._hint(failure, target)
-            pause_s = self._pause_s(failure, tries, alone) if hint is None or _is_leader_overloaded(failure) else 0.0
-            if now_s() + self._retry_needs_s(pause_s, wait_s) >= end_s:
-                if unknown:
-                    failure.outcome = "unknown"
-                raise failure
-            await asyncio.sleep(pause_s)
+        with self.waits.during(f"an answer to {method} {path}") as wait:
+            while True:
+                target = base_url(self.url(address)) if address else hint or self.addresses[self._current]
+                left_s = max(0.0, end_s - now_s())
+                try_s = left_s if alone else min(left_s, wait_s + max(TRY_S, self._try_s, self._patience_s))
+                headers |= self._headers_of_try(try_s - wait_s)
+                failure: ClientError
+                wait.poll_ends_s = time.monotonic() + wait_s if params and "wait_s" in params else None
+                try:
+                    url, all_headers = URL(target + path + query, encoded=True), headers | self._credential(target)
+                    answer = await self._once(method, url, data, all_headers, try_s)
+                    if hint is not None and address is None:
+                        self.prefer(hint)
+                    return answer
+                except (Unreachable, ApiError) as error:
+                    failure = wait.failure = error
+                wait.poll_ends_s = None
+                unknown = unknown or failure.outcome == "unknown"
+                if not (_may_pass(failure) and (repeatable or failure.outcome == "not_applied")):
+                    if unknown and path in BY_TOKEN:
+                        # Without a key, the retry may have been refused because the first try was applied.
+                        failure.outcome = "unknown"
+                    raise failure
+                if hint is None and address is None and not _is_leader_overloaded(failure):
+                    self._next_address(target)
+                tries += 1
+                hint = self._hint(failure, target)
+                must_pause = hint is None or _is_leader_overloaded(failure)
+                pause_s = self._pause_s(failure, tries, alone) if must_pause else 0.0
+                if now_s() + self._retry_needs_s(failure, pause_s, wait_s) >= end_s:
+                    if unknown:
+                        failure.outcome = "unknown"
+                    raise failure
+                await asyncio.sleep(pause_s)
+
+    def _headers_of_try(self, answer_s: float) -> dict[str, str]:
+        """The node's timeout, and the cluster's ids, which may become known between retries."""
+        timeout_s = min(NODE_TIMEOUT_MAX_S, max(0.1, answer_s - ANSWER_MARGIN_S))
+        ids = {name: value for name, read in self._cluster_headers.items() if (value := read())}
+        return {"X-Ringraft-Timeout": f"{timeout_s:g}", **ids}
 
     def _headers_of(self, method: str, key: str | None, *, has_body: bool) -> dict[str, str]:
         """The headers that all tries of a call share."""
@@ -315,7 +322,8 @@ class Client:
         ``target`` is the path and query. Raises ApiError, Unreachable.
         """
         all_headers = {**headers, **trace_headers(traced_request()), **self._credential(address)}
-        return await self._once(method, URL(address + target, encoded=True), data, all_headers, timeout_s)
+        with self.waits.during(f"an answer to {method} {target}"):
+            return await self._once(method, URL(address + target, encoded=True), data, all_headers, timeout_s)
 
     async def download(
         self,
@@ -325,40 +333,54 @@ class Client:
         params: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None,
         stall_s: float | None = None,
+        start_over: Callable[[], None] | None = None,
     ) -> None:
-        """Pass the body of ``GET path`` to ``take`` in chunks, from the first address that answers.
+        """Pass the body of ``GET path`` to ``take`` in chunks, from the first address that can serve it.
 
-        Raises ApiError. Raises Unreachable when no address answers, no data arrives for ``stall_s`` seconds (None: no
-        limit), or the connection breaks; the data passed so far is then incomplete.
+        A body is cut off when its connection breaks, or no data arrives for ``stall_s`` seconds (None: no limit). Then
+        ``start_over`` is called to discard the data passed so far, and the next address is tried. Without
+        ``start_over`` the download fails, and that data is incomplete. Raises ApiError, Unreachable.
         """
         query = f"?{urlencode(params)}" if params else ""
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=TRY_S, sock_read=stall_s)
-        failure: Unreachable | None = None
+        failures: list[ClientError] = []
         for address in self.addresses:
             url, has_begun = URL(address + path + query, encoded=True), False
             try:
-                async with self.session().get(
-                    url,
-                    headers=self._credential(address) | dict(headers or {}),
-                    timeout=timeout,
-                    allow_redirects=False,
-                    ssl=self._ssl(),
-                ) as response:
-                    if response.status != 200:
-                        require_node(response.status, response.headers)
-                        raise _error_of(response, await response.read())
-                    async for piece in response.content.iter_any():
-                        has_begun = True
-                        take(piece)
-                    return
-            except aiohttp.ClientConnectorError as error:
-                failure = Unreachable(f"cannot connect to {url.authority}: {why_not(error)}", "not_applied")
-            except (aiohttp.ClientError, TimeoutError, NoNodeBehindProxy) as error:
-                failure = Unreachable(f"{url.authority}: {error or type(error).__name__}", "not_applied")
-                if has_begun:
-                    break
-        assert failure is not None
-        raise failure
+                with self.waits.during(f"{url.authority} to send {path}") as wait:
+                    all_headers = self._credential(address) | dict(headers or {})
+                    async with self._body_of(url, all_headers, stall_s) as pieces:
+                        async for piece in pieces:
+                            has_begun, wait.since_s = True, time.monotonic()
+                            take(piece)
+                return
+            except (Unreachable, ApiError) as error:
+                if not _may_pass(error) or (has_begun and start_over is None):
+                    raise
+                failures.append(error)
+            if has_begun and start_over is not None:
+                start_over()
+        if refusals := [failure for failure in failures if isinstance(failure, ApiError)]:
+            raise refusals[-1]
+        raise Unreachable("; ".join(map(str, failures)), "not_applied") from failures[-1]
+
+    @asynccontextmanager
+    async def _body_of(
+        self, url: URL, headers: Mapping[str, str], stall_s: float | None
+    ) -> AsyncIterator[AsyncIterable[bytes]]:
+        """Yield the chunks of one node's answer to a GET. Raises ApiError, Unreachable."""
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=TRY_S, sock_read=stall_s)
+        try:
+            async with self.session().get(
+                url, headers=headers, timeout=timeout, allow_redirects=False, ssl=self._ssl()
+            ) as response:
+                if response.status != 200:
+                    require_node(response.status, response.headers)
+                    raise _error_of(response, await response.read())
+                yield response.content.iter_any()
+        except aiohttp.ClientConnectorError as error:
+            raise Unreachable(f"cannot connect to {url.authority}: {why_not(error)}", "not_applied") from error
+        except (aiohttp.ClientError, HttpProcessingError, TimeoutError, NoNodeBehindProxy) as error:
+            raise Unreachable(f"{url.authority}: {_why_broken(error)}", "not_applied") from error
 
     def _next_address(self, failed: str) -> None:
         """Switch to the next address, skipping unresponsive ones unless all are."""
@@ -382,8 +404,11 @@ class Client:
         same_scheme = urlsplit(url).scheme == urlsplit(asked).scheme
         return url if same_scheme and url != asked and url in self.addresses else None
 
-    def _retry_needs_s(self, pause_s: float, wait_s: float) -> float:
+    def _retry_needs_s(self, failure: ClientError, pause_s: float, wait_s: float) -> float:
         """The time that must be left for another try. A long poll that is cut off would cost its connection."""
+        if needs_upgrade(failure):
+            # A hurried try could fail for lack of time, and hide that the upgrade is the cause.
+            return pause_s + TRY_S
         return pause_s + (LAST_TRY_S if pause_s else 0.0) + (wait_s if self._patience_s else 0.0)
 
     def _pause_s(self, failure: ClientError, tries: int, alone: bool) -> float:
@@ -440,9 +465,9 @@ class Client:
             self._address_health.failed(address)
             is_tls = await self._wants_tls(url, begun_s + try_s - time.monotonic())
             raise Unreachable(f"{address}: {SPEAKS_TLS if is_tls else HUNG_UP}", "unknown") from error
-        except (aiohttp.ClientError, OSError) as error:
+        except (aiohttp.ClientError, HttpProcessingError, OSError) as error:
             self._address_health.failed(address)
-            raise Unreachable(f"{address}: {str(error) or type(error).__name__}", "unknown") from error
+            raise Unreachable(f"{address}: {_why_broken(error)}", "unknown") from error
 
     async def _wants_tls(self, url: URL, left_s: float) -> bool:
         """Whether TLS is the reason why a node has hung up. A client that has had an answer has the right scheme."""
@@ -484,6 +509,18 @@ class Client:
         if base in self.addresses:
             self._current = self.addresses.index(base)
         return ws
+
+
+def _may_pass(failure: ClientError) -> bool:
+    """Whether another address, or a later try, may succeed."""
+    return not isinstance(failure, ApiError) or failure.retryable
+
+
+def _why_broken(error: Exception) -> str:
+    """The reason why an open connection gave no whole answer."""
+    if isinstance(error, aiohttp.ClientPayloadError | HttpProcessingError):
+        return BROKE_OFF
+    return "no data arrived in time" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
 
 
 def _is_leader_overloaded(failure: ClientError) -> bool:

@@ -60,3 +60,8 @@ class ApiError(ClientError):
         """The leader's URL, as far as the responding node knows it."""
         leader = self.problem.get("leader")
         return leader.get("url") if isinstance(leader, dict) else None
+
+
+def needs_upgrade(failure: ClientError | None) -> bool:
+    """Whether a call was refused because some voters are of an older release."""
+    return isinstance(failure, ApiError) and failure.code == "upgrading"

@@ -71,16 +71,17 @@ class Lock:
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._wait_s
         body = {"name": self.name, "holder": self.holder, "ttl_s": self._ttl_s, "lease_id": secrets.token_hex(16)}
-        while True:
-            try:
-                return await self._granted("/lease/request", body)
-            except ApiError as error:
-                left_s = until_s - loop.time()
-                if error.code != "lease_held" or left_s <= 0:
-                    raise
-                held_s = float(error.problem.get("expires_in_s") or 0.0)
-            jitter = 1 + self._client.rng.uniform(0, 0.25)
-            await asyncio.sleep(min(left_s, POLL_S * jitter, max(0.02, held_s * jitter)))
+        with self._client.waits.during(f"the lock {self.name}"):
+            while True:
+                try:
+                    return await self._granted("/lease/request", body)
+                except ApiError as error:
+                    left_s = until_s - loop.time()
+                    if error.code != "lease_held" or left_s <= 0:
+                        raise
+                    held_s = float(error.problem.get("expires_in_s") or 0.0)
+                jitter = 1 + self._client.rng.uniform(0, 0.25)
+                await asyncio.sleep(min(left_s, POLL_S * jitter, max(0.02, held_s * jitter)))
 
     async def renew(self) -> LockGrant:
         """Extend the lock to ``ttl_s`` from now. Raises LockLost, ClientError."""

@@ -93,7 +93,8 @@ class _Retries:
         self._failures += 1
         if self._failures > 1 and time.monotonic() - self._since_s > self._client.timeout_s:
             raise error
-        await asyncio.sleep(self._client.backoff_s(self._failures))
+        with self._client.waits.retrying(error, self._since_s):
+            await asyncio.sleep(self._client.backoff_s(self._failures))
 
 
 @dataclass(slots=True)

@@ -299,14 +299,18 @@ async def check_may_upload_code(client: Client, action: str) -> None:
             "an admin makes a token with: ringraft token create developer"
         )
         raise ApiError(403, {"code": "forbidden", "detail": detail, "outcome": "not_applied"})
-    old = [
-        member["node_id"]
-        for member in (await client.get("/raft/members"))["items"]
-        if member["role"] == "voter" and member["data_id"] and member["command_version"] < CODE_SINCE
-    ]
-    if old:
+    if old := await voters_before(client, CODE_SINCE):
         detail = f"{action} is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
         raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
+
+
+async def voters_before(client: Client, command_version: int) -> list[str]:
+    """Return the ids of the voters that do not support ``command_version``. Those that never started are left out."""
+    return [
+        member["node_id"]
+        for member in (await client.get("/raft/members"))["items"]
+        if member["role"] == "voter" and member["data_id"] and member["command_version"] < command_version
+    ]
 
 
 async def submit(client: Client, submission: Submission, fields: dict[str, Any], progress: StepProgress | None) -> Job:

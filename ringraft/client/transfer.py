@@ -74,7 +74,7 @@ class _Transfer:
             raise error
         self.pace.failed()
         if isinstance(error, Unreachable) and self.investment.is_worth_resuming():
-            await asyncio.sleep(self._client.backoff_s(1))
+            await self._pause(self._client.backoff_s(1), error)
             return
         self._failures += 1
         rounds = self._failures if same_address else self._failures // len(self._addresses)
@@ -85,7 +85,11 @@ class _Transfer:
             self.investment = Investment()
         asked_s = error.retry_after_s if isinstance(error, ApiError) and error.status == 429 else 0.0
         if rounds or asked_s:
-            await asyncio.sleep(self._client.backoff_s(rounds, asked_s))
+            await self._pause(self._client.backoff_s(rounds, asked_s), error)
+
+    async def _pause(self, pause_s: float, error: ClientError) -> None:
+        with self._client.waits.retrying(error, self._progress_s):
+            await asyncio.sleep(pause_s)
 
     def drop_address(self, error: ClientError) -> None:
         """Drop the current address, which cannot serve this transfer. Raises ``error`` when it was the last one."""
@@ -211,7 +215,7 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
         raise ValueError(f"{sha256[:80]!r} is not a SHA-256; expected 64 hexadecimal digits")
     is_directory = await asyncio.to_thread(_is_directory, to)
     partial = (to if is_directory else to.parent) / f".ringraft-{sha256}.part"
-    with await _lock_partial(partial) as file:
+    with await _lock_partial(client, partial) as file:
         try:
             name = await _get_verified(client, sha256, file, progress or (lambda done, total: None))
         except BaseException:
@@ -223,13 +227,14 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
     return path
 
 
-async def _lock_partial(path: Path) -> BinaryIO:
+async def _lock_partial(client: Client, path: Path) -> BinaryIO:
     """Open and lock the partial file. Waits for another download of the same file into the same directory."""
-    while True:
-        file = await asyncio.to_thread(_try_partial, path)
-        if file is not None:
-            return file
-        await asyncio.sleep(LOCK_RETRY_S)
+    with client.waits.during(f"another download to finish {path}"):
+        while True:
+            file = await asyncio.to_thread(_try_partial, path)
+            if file is not None:
+                return file
+            await asyncio.sleep(LOCK_RETRY_S)
 
 
 def _try_partial(path: Path) -> BinaryIO | None:

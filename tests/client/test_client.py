@@ -4,35 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from typing import Any
 
 import aiohttp
 import msgpack
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from ringraft.client import ApiError, Client, Unreachable, base_url
+from tests.client.servers import Handler, problem, serving
 from tests.waiting import HANG_S
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
-
-def problem(status: int, code: str, *, outcome: str = "not_applied", **members: Any) -> web.Response:
-    retryable = status in (429, 503, 504)
-    body = {"code": code, "detail": f"it is {code}", "retryable": retryable, "outcome": outcome, **members}
-    return web.json_response(body, status=status, content_type="application/problem+json")
-
-
-@asynccontextmanager
-async def serving(handler: Handler) -> AsyncIterator[str]:
-    """Start an HTTP server that passes every request to ``handler``, and yield its address."""
-    app = web.Application()
-    app.router.add_route("*", "/{path:.*}", handler)
-    async with TestServer(app) as server:
-        yield str(server.make_url("")).rstrip("/")
 
 
 @pytest.fixture

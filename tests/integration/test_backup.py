@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import stat
 from pathlib import Path
 from typing import Any
 
+from aiohttp import web
+
+from tests.client.servers import serving
 from tests.integration.backup_kit import Load, address, ringraft
 from tests.integration.cluster import Cluster, Process, fresh
 from tests.node.processes import STEADY, free_ports
@@ -119,6 +123,26 @@ def test_a_truncated_backup_is_refused(cluster: Cluster, tmp_path: Path) -> None
     refused = ringraft("backup", "restore", str(cut), "--data-dir", str(tmp_path / "d"), "--node-id", "x", code=1)
     assert "cut short" in refused.stderr
     assert not (tmp_path / "d").exists()
+
+
+async def test_a_backup_goes_on_at_another_voter_if_one_dies_while_it_sends(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.leader()
+
+    async def dying(request: web.Request) -> web.StreamResponse:
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(bytes(4 << 20))  # Longer than the real backup, so that none of it may remain.
+        assert request.transport is not None
+        request.transport.close()
+        return response
+
+    async with serving(dying) as first:
+        words = ("backup", "create", str(tmp_path / "b"), "--addr")
+        alone = await asyncio.to_thread(ringraft, *words, first, code=5)
+        assert alone.stderr.endswith("the connection broke before the whole answer had arrived.\n")
+        assert not (tmp_path / "b").exists()
+        done = await asyncio.to_thread(ringraft, *words, f"{first},{address(cluster, 'n2')}", "--json")
+    assert json.loads(done.stdout)["made_by"] == "n2"
 
 
 def test_a_worker_redirects_a_backup_request_to_a_voter(cluster: Cluster, tmp_path: Path) -> None:

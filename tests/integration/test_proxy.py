@@ -8,13 +8,15 @@ import random
 import shutil
 import socket
 import subprocess
-from contextlib import closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
 
 import pytest
+from aiohttp import web
 
 from ringraft.cli.demo.ports import free_ports
 from ringraft.client import Client, SyncQueue
 from tests import forking
+from tests.client.servers import serving
 from tests.docs.pages import code
 from tests.integration.cluster import Cluster, call, voter_process, with_timers
 from tests.waiting import HANG_S, eventually
@@ -35,16 +37,16 @@ def is_listening(port):
 
 
 @contextmanager
-def nginx(directory, ports, body_limit):
+def nginx(directory, ports, body_limit="16m", connections="16384"):
     """Serve each key of ``ports`` from the node at its value."""
-    (documented,) = code("docs/operations/proxy.md", "nginx")
+    documented, limits = code("docs/operations/proxy.md", "nginx")
     shared, server = documented.replace("16m", body_limit).split("server {")
     servers = (
         "server {" + server.replace("listen 8770", f"listen 127.0.0.1:{public}").replace(":9770;", f":{own};")
         for public, own in ports.items()
     )
     paths = "".join(f"{kind}_temp_path {directory};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    main = f"daemon off; master_process off; pid {directory}/nginx.pid; events {{}}"
+    main = f"daemon off; master_process off; pid {directory}/nginx.pid; {limits.replace('16384', connections)}"
     (directory / "nginx.conf").write_text(f"{main} http {{ access_log off; {paths} {shared} {''.join(servers)} }}")
     command = [NGINX, "-e", str(directory / "nginx.log"), "-c", str(directory / "nginx.conf")]
     with subprocess.Popen(command) as process:
@@ -117,3 +119,23 @@ def test_an_upload_that_cannot_pass_is_a_problem_that_names_the_limit(tmp_path):
         assert work_id in problem["cause"] and problem["cause"].count("client_max_body_size") == 1
         cluster.post("n1", "/work/cancel", {"work_id": work_id}).ok()
         eventually(lambda: not stuck())
+
+
+@pytest.mark.parametrize(("connections", "is_enough"), [("16384", True), ("768", False)])
+async def test_long_polls_pass_the_documented_limit_and_fail_over_at_debians(tmp_path, connections, is_enough):
+    polls, served_by, all_arrived = 400, [], asyncio.Event()
+
+    async def node(request):
+        served_by.append(request.host)
+        if len(served_by) == polls:
+            all_arrived.set()
+        await all_arrived.wait()
+        return web.json_response({})
+
+    (public,) = free_ports(1)
+    async with serving(node) as direct, AsyncExitStack() as stack:
+        stack.enter_context(nginx(tmp_path, {public: int(direct.rpartition(":")[2])}, connections=connections))
+        addresses = [f"127.0.0.1:{public}", direct]
+        clients = [await stack.enter_async_context(Client(addresses, timeout_s=HANG_S)) for _ in range(polls)]
+        assert await asyncio.gather(*(client.get("/events", wait_s=HANG_S) for client in clients)) == [{}] * polls
+    assert (served_by.count(addresses[0]) == polls) == is_enough

@@ -163,7 +163,13 @@ async def _fetch(target: Target, unfinished: Path, params: dict[str, str]) -> Ve
                 out.write(piece)
                 progress.advance(task, len(piece))
 
-            await _download(target.client, take, params)
+            def start_over() -> None:
+                # Each voter's backup is of another moment, so none can be resumed elsewhere.
+                out.seek(0)
+                out.truncate()
+                progress.reset(task)
+
+            await _download(target.client, take, start_over, params)
             out.flush()
             await asyncio.to_thread(os.fsync, out.fileno())
         return await asyncio.to_thread(check, unfinished)
@@ -171,11 +177,13 @@ async def _fetch(target: Target, unfinished: Path, params: dict[str, str]) -> Ve
         raise RescueRefused(f"the downloaded backup is damaged ({damage}); nothing was saved, try again") from damage
 
 
-async def _download(client: Client, take: Callable[[bytes], None], params: dict[str, str]) -> None:
+async def _download(
+    client: Client, take: Callable[[bytes], None], start_over: Callable[[], None], params: dict[str, str]
+) -> None:
     from ringraft.state.model import COMMAND_VERSION
 
     try:
-        await Admin(client).backup(take, params, stall_s=STALL_S, reads_version=COMMAND_VERSION)
+        await Admin(client).backup(take, params, stall_s=STALL_S, reads_version=COMMAND_VERSION, start_over=start_over)
     except ApiError as error:
         if error.status != 307:
             raise

@@ -112,7 +112,7 @@ async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
       ringraft node members add n4 10.0.0.4:8770
     """
     until_s = time.monotonic() + wait_s
-    with _copying_bar() as show:
+    with _copying_bar() as show, target.client.waits.during(f"{node_id} to catch up"):
         while True:
             left_s = max(0.0, min(POLL_WAIT_S, until_s - time.monotonic()))
             row = await Raft(target.client).add_member(node_id, address, wait_s=left_s)

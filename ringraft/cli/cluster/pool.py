@@ -294,7 +294,7 @@ async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
 
 async def _wait_until_gone(pools: Pools, name: str, total: int, spend: float) -> float:
     """Return the spend at the last poll, because the cluster forgets it with the pool."""
-    with count_bar("giving back") as progress:
+    with count_bar("giving back") as progress, pools.client.waits.during(f"pool {name} to give its machines back"):
         while True:
             try:
                 found = await pools.get(name)

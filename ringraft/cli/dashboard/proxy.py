@@ -17,6 +17,7 @@ from aiohttp import web
 from yarl import URL
 
 from ringraft.client.cluster import TRY_S, why_not
+from ringraft.reach.proxies import NoNodeBehindProxy, require_node
 
 COOKIE: Final = "ringraft_dashboard"
 LOCAL_NAMES: Final = ("127.0.0.1", "localhost")
@@ -85,9 +86,10 @@ class Proxy:
                     answer = await self._session.request(
                         request.method, url, data=body or None, headers=headers, allow_redirects=False
                     )
+                _require_node(answer)
             except aiohttp.ClientConnectorError as error:
                 reasons.append(f"{url.authority}: {why_not(error)}")
-            except (aiohttp.ClientError, TimeoutError) as error:
+            except (aiohttp.ClientError, TimeoutError, NoNodeBehindProxy) as error:
                 reasons.append(f"{url.authority}: {str(error) or 'no answer'}")
                 if not may_repeat and not isinstance(error, aiohttp.ConnectionTimeoutError):
                     break
@@ -101,6 +103,15 @@ class Proxy:
         if unavailable is not None:
             return unavailable
         raise ConnectionError(f"no node of the cluster answers ({'; '.join(reasons)})")
+
+
+def _require_node(answer: aiohttp.ClientResponse) -> None:
+    """Close an answer that a proxy gave in place of its node. Raises NoNodeBehindProxy then."""
+    try:
+        require_node(answer.status, answer.headers)
+    except NoNodeBehindProxy:
+        answer.close()
+        raise
 
 
 def open_session(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:

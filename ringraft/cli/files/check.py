@@ -137,7 +137,7 @@ async def in_parallel(work: Callable[[Iterator[str]], Coroutine[Any, Any, None]]
 
 async def _checked(client: Client, files: int | None = None) -> Mapping[str, Any]:
     for _ in range(UNDECIDED_TRIES):
-        with stderr_console().status("checking files"):
+        with stderr_console().status("checking files"), client.waits.during("the leader to check the files"):
             found = await Files(client).check(listed=files)
         if found["state"] == "done":
             return found

@@ -18,6 +18,7 @@ from ringraft.cli.support.output import with_output_options
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.client.waits import Wait
 
 DEFAULT_ADDRESS = "127.0.0.1:8770"
 TIMEOUT_S = 10.0
@@ -52,13 +53,20 @@ class Target:
             raise CommandFailed(ExitCode.USAGE, str(error)) from None
 
     def run(self, body: Callable[[Target], Awaitable[T]]) -> T:
-        """Run ``body`` in an event loop, and then close the client."""
+        """Run ``body`` in an event loop, report its long waits, and then close the client."""
         import asyncio
 
+        from ringraft.cli.support.waiting import report_waits
+
+        def open_waits() -> list[Wait]:
+            return self.client.waits.newest_first() if "client" in vars(self) else []
+
         async def closing() -> T:
+            reporter = asyncio.create_task(report_waits(open_waits))
             try:
                 return await body(self)
             finally:
+                reporter.cancel()
                 if "client" in vars(self):
                     await self.client.close()
 

@@ -16,11 +16,14 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
 from ringraft.cli.training.agents import short_agent
 from ringraft.cli.training.game_diff import diff
+from ringraft.client import ApiError
 from ringraft.client.training import Games
 
 if TYPE_CHECKING:
     from ringraft.base.bundle import Bundle
+    from ringraft.client import Client
     from ringraft.games import manifest
+    from ringraft.responses.training import GameAdded
 
 GAMES: Final = Rows(
     "items",
@@ -78,7 +81,7 @@ async def add(target: Target, directory: Path) -> None:
             approval.approve(approved, bundle.sha256)
         with transfer_bar(game.name) as progress:
             await Queue(target.client).put_file(archive, progress=progress)
-        added = await Games(target.client).add(bundle.sha256)
+        added = await _register(target.client, bundle.sha256)
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"train", "match"} <= game.stages.keys() and ("selfplay" in game.stages or game.trainer_plays)
@@ -93,6 +96,26 @@ async def add(target: Target, directory: Path) -> None:
         lambda _: echo(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})"),
         hint,
     )
+
+
+async def _register(client: Client, sha256: str) -> GameAdded:
+    """Register a bundle whose game.yaml has passed this release's checks. Raises ClientError."""
+    try:
+        return await Games(client).add(sha256)
+    except ApiError as refusal:
+        if refusal.code != "invalid_field" or not refusal.detail.startswith(f"bundle {sha256}: game.yaml"):
+            raise
+        from ringraft.client.runs import voters_before
+        from ringraft.state.model import COMMAND_VERSION
+
+        if not (older := await voters_before(client, COMMAND_VERSION)):
+            raise
+        detail = (
+            "game.yaml is valid, but the leader runs an older release that cannot read it; "
+            f"upgrade {', '.join(older)}, then try again"
+        )
+        # The status and the code stay, because scripts may test for them.
+        raise ApiError(refusal.status, refusal.problem | {"detail": detail}, refusal.headers) from None
 
 
 def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:

@@ -272,11 +272,12 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
     async with items.within(wait_s):
         full_ids = await _resolve_ids(client, work_ids, group)
         async with items.explaining_delay(client, full_ids, group):
-            if group is not None and len(full_ids) > SINGLE_READS_MAX:
-                with count_bar("finished") as progress:
-                    found = await wait_all(client, group, full_ids, progress)
-            else:
-                found = [await Items(client).wait(work_id) for work_id in full_ids]
+            with client.waits.during(f"{plural(len(full_ids), 'item')} to end"):
+                if group is not None and len(full_ids) > SINGLE_READS_MAX:
+                    with count_bar("finished") as progress:
+                        found = await wait_all(client, group, full_ids, progress)
+                else:
+                    found = [await Items(client).wait(work_id) for work_id in full_ids]
     return await render_outcomes(target, found, quiet=quiet)
 
 

@@ -1,12 +1,16 @@
-"""The checks of ``ringraft game add`` before it uploads."""
+"""The checks of ``ringraft game add`` before it uploads, and what it says during an upgrade."""
 
 from __future__ import annotations
 
 import pytest
+from aiohttp import web
 
 from ringraft.cli.admin.token import token
-from ringraft.client import ApiError
+from ringraft.cli.training.game_registry import _register
+from ringraft.client import ApiError, Client
 from ringraft.client.runs import check_may_upload_code
+from ringraft.state.model import COMMAND_VERSION
+from tests.client.servers import problem, serving
 
 
 class MixedCluster:
@@ -31,3 +35,18 @@ async def test_game_add_suggests_a_token_command_that_exists():
         await check_may_upload_code(MixedCluster("submitter"), "adding a game")
     words = str(refused.value).partition("ringraft token create ")[2].split()
     assert token.commands["create"].make_context("create", words).params["role"] == "developer"
+
+
+@pytest.mark.parametrize(
+    ("version", "said"), [(9, r"game\.yaml is valid, .* upgrade n1, then"), (COMMAND_VERSION, "not a known field")]
+)
+async def test_a_valid_game_is_not_blamed_for_an_older_leader(version, said):
+    async def leader(request):
+        if request.path == "/games":
+            return problem(422, "invalid_field", detail="bundle ab: game.yaml: boards: 'boards' is not a known field")
+        voter = {"node_id": "n1", "role": "voter", "data_id": "a", "command_version": version}
+        return web.json_response({"items": [voter]})
+
+    async with serving(leader) as address, Client([address]) as client:
+        with pytest.raises(ApiError, match=said):
+            await _register(client, "ab")
