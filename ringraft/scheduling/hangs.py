@@ -2,6 +2,8 @@
 
 An item that seems to hang gets a copy (``copies.py``), which cures a fault of its machine. But a copy has the same
 seed, so a hang that depends on the data repeats. Only the timeout ends that.
+
+A needless copy costs little, but a wrong timeout can fail a loop. So a timeout needs more evidence than a copy.
 """
 
 from __future__ import annotations
@@ -13,9 +15,11 @@ from typing import Final
 
 from ringraft.scheduling import speeds
 from ringraft.state.commands import TimeOut
+from ringraft.state.model import Purpose
 from ringraft.state.queue.decide.time import TIME_OUT_SINCE
 from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
+from ringraft.state.training import loops
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.runs import STAGES, Size, size_of
 
@@ -25,6 +29,10 @@ HUNG_MS_MIN: Final = 60_000
 TIMEOUT: Final = 20
 TIMEOUT_MS_MIN: Final = 1_800_000
 """A loop's item is ended after ``TIMEOUT`` times the usual time. The minimum lets an engine compile or tune itself."""
+PREDECESSORS_MIN: Final = 2
+"""For a timeout, fewer predecessors count as none. A first training may only write a random network."""
+RETRY_FACTOR: Final = 4
+"""A training gets this many times as long as the failed one before it has run, up to ``NEW_KIND_TIMEOUT_MS_MIN``."""
 CHANGE_FACTOR: Final = 5
 """With changed parameters or code, this many times the stage's longest recent run stands for the usual time."""
 NEW_KIND_HUNG_MS_MIN: Final = 3_600_000
@@ -52,9 +60,20 @@ def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
     if tables.version < TIME_OUT_SINCE or not is_of_loop(item.spec):
         return math.inf
     usual_ms = _usual_on(tables, item, worker)
-    if usual_ms is not None:
-        return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms)
-    return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_after_change(tables, item) or math.inf))
+    times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)
+    if usual_ms is None or len(times_ms) < PREDECESSORS_MIN:
+        return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_after_change(tables, item) or math.inf))
+    return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms, HUNG * max(times_ms), _retry_limit_ms(tables, item))
+
+
+def _retry_limit_ms(tables: Tables, item: Item) -> int:
+    """Return the least time for a training that follows a failed one, or 0. The trainer may have become slower."""
+    loop = loops.loop_of(tables, item)
+    if loop is None or loop.failed_tries is None:
+        return 0
+    if loop.failed_tries.purpose is not Purpose.TRAIN or loops.purpose_of(item) is not Purpose.TRAIN:
+        return 0
+    return min(NEW_KIND_TIMEOUT_MS_MIN, RETRY_FACTOR * loop.failed_tries.run_ms)
 
 
 def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:

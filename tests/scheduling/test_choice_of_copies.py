@@ -125,7 +125,8 @@ def test_a_hung_training_is_a_problem_and_a_full_machine_makes_room_for_its_copy
     leader.finish(playing[1])
     [copy] = leader.start("b", "selfplay", "training")
     [copied] = hung_items(leader.tables, leader.log_ms)
-    assert copied.cause == Naming("a copy") and problem.notice is copied.notice is None
+    assert copied.cause == Naming("a copy") and copied.notice is None
+    assert problem.notice.timed == (hung[0],), "after one training, only a day's limit would end it"
     assert copy[0] == hung[0] and leader.finish(copy, 1) == "done"
 
     leader.advance(0)

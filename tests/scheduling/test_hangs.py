@@ -96,6 +96,41 @@ def test_the_very_first_training_is_told_but_never_ended():
     assert problems(leader)[0].notice and not outcomes(leader, lease)
 
 
+def next_training(leader):
+    for node in "ab":
+        leader.finish(leader.start(node)[0], 1)
+    return leader.start("a", "training")[0]
+
+
+def limit_of(leader, lease):
+    return hangs.timeout_ms(leader.tables, leader.tables.item(lease[0]), "a") / ITEM_MS
+
+
+def test_a_quick_first_training_ends_no_later_one_early():
+    leader = trained(0.1)
+    [lease] = leader.start("a", "training")
+    assert limit_of(leader, lease) == 24 * HOUR
+    leader.advance(40)
+    assert leader.finish(lease) == "done"
+    leader.finish(next_training(leader), 40)
+    assert limit_of(leader, next_training(leader)) == 20 * 40
+
+
+def test_a_trainer_that_becomes_slower_gets_longer_after_each_failed_try():
+    leader = trained(0.1)
+    leader.finish(leader.start("a", "training")[0], 0.1)
+    leader.finish(next_training(leader), 0.1)
+    lease = next_training(leader)
+    for _ in range(2):
+        leader.advance(31)
+        assert outcomes(leader, lease)[-1] == "timeout"
+        leader.advance(1)
+        [lease] = leader.start("b", "training") or leader.start("a", "training")
+    assert limit_of(leader, lease) == 4 * 31
+    assert leader.finish(lease, 40) == "done"
+    assert limit_of(leader, next_training(leader)) == 5 * 40
+
+
 @pytest.mark.parametrize("work_type", STAGES)
 def test_changed_parameters_or_code_make_a_new_kind_in_every_stage(work_type):
     leader = measured(a=1)
