@@ -14,6 +14,10 @@ from ringraft.training.ratings.statistics import Decision
 
 EXHAUSTED_WEIGHT: Final = 0.2
 """When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
+VOID_GAMES_MAX: Final = 64
+"""A model cannot play if so many games gave no result. Where 9 of 10 games are void, that wrongs 1 of 850 models."""
+CHECK_ROTATIONS: Final = 8
+"""A model plays itself this often in each seat to show whether it can play, so that some games may be void."""
 REPLACED: Final = "the best model {best} cannot play, so the candidate replaced it: {error}"
 
 
@@ -39,6 +43,19 @@ def take_next_games(
     return Extra(undecided, games, ledger.avoided(matches.values()))
 
 
+def take_games_after_void(gate: Gate, ledger: Ledger, played: Collection[FinishedItem], asked: int) -> Extra | None:
+    """Return more games for a gate that has no result yet, if void games may be the only reason. They double."""
+    if any(total.games for total in ledger.totals.values()) or asked >= VOID_GAMES_MAX or not has_void_games(played):
+        return None
+    ledger.extra_games = max(ledger.extra_games, 2 * asked - gate.games)
+    return Extra(list(ledger.totals), asked, ())
+
+
+def has_void_games(played: Collection[FinishedItem]) -> bool:
+    """Return whether a match has completed with void games. Unlike a failure, that may be chance."""
+    return any(match.tally is not None and match.tally.void for match in played)
+
+
 def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     """Explain a gate that has ended undecided, if games without a result are the cause."""
     if decide(gate, matches) is not Decision.UNDECIDED:
@@ -55,7 +72,7 @@ def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
 
 def make_checks(judge: Judge, name: str, part: str, candidate: str, best: str) -> list[Item]:
     """Create the games of each model against itself, which show whose fault it is that their match failed."""
-    games = range(judge.game.players)
+    games = range(CHECK_ROTATIONS * judge.game.players)
     return [
         *judge.match(name, f"{part}.candidate", (candidate, candidate), games, None),
         *judge.match(name, f"{part}.best", (best, best), games, None),

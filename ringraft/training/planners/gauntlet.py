@@ -41,7 +41,15 @@ from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.gate import REPLACED, decide, is_best_broken, make_checks, take_next_games, void_warning
+from ringraft.training.planners.gate import (
+    REPLACED,
+    decide,
+    is_best_broken,
+    make_checks,
+    take_games_after_void,
+    take_next_games,
+    void_warning,
+)
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing, whole_rotations
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings import agreement
@@ -56,7 +64,7 @@ SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
 SHOWN_HASH_CHARS: Final = 12
 EMPTY_ROUNDS_MAX: Final = 3
-"""The gauntlet fails after this many rounds without a finished game."""
+"""The gauntlet fails after this many rounds without a finished game, unless void games call for more."""
 ERROR_CHARS_MAX: Final = 1000
 RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
@@ -164,8 +172,11 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     has_asked_all = asked >= gate.games + found.ledger.extra_games
     has_games = any(one.games for one in found.ledger.totals.values())
     if not has_games and round_number and (has_asked_all or round_number >= EMPTY_ROUNDS_MAX):
-        return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
-    more = take_next_games(gate, found.ledger, found.checked, asked, gauntlet.games_per_round)
+        more = None if "checked" in config else take_games_after_void(gate, found.ledger, done.values(), asked)
+        if more is None:
+            return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
+    else:
+        more = take_next_games(gate, found.ledger, found.checked, asked, gauntlet.games_per_round)
     if more is None:
         report |= {"rounds": round_number, "state": "done"}
         if warning := void_warning(gate, found.checked):

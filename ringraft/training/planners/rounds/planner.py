@@ -368,11 +368,14 @@ class Turn:
         played = self._finished(Purpose.GATE)
         ledger = self._ledger(judge, opponent, played)
         total = ledger.totals[opponent]
-        if progress.checked or (played and not total.games):
-            return self._judge_without_games(candidate, opponent, played)
         matches = ledger.checked()
         asked = judge.gate.games + ledger.extra_games if progress.step == AFTER_GATE else 0
-        more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
+        if progress.checked or (played and not total.games):
+            more = None if progress.checked else gate.take_games_after_void(judge.gate, ledger, played.values(), asked)
+            if more is None:
+                return self._judge_without_games(candidate, opponent, played)
+        else:
+            more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
             progress.judged = checking.stored_counts(total) if played else ()
             progress.by_worker = ledger.stored().get(checking.FIELD)
@@ -449,7 +452,10 @@ class Turn:
         ledger = self._ledger(self._loop.judge, "", played)
         games = ledger.totals[""].games
         if played and not games:
-            return self._fail(NO_MATCH, *_first_fault(played, TALLY))
+            if not gate.has_void_games(played.values()):
+                return self._fail(NO_MATCH, *_first_fault(played, TALLY))
+            progress.warning = "the last match has no result, because all its games were void"
+            return self._finish(None)
         if not played or progress.best in (None, progress.first):
             return self._finish(None)
         match = ledger.checked()[""]
