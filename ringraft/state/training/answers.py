@@ -40,6 +40,8 @@ from ringraft.state.training.outliers import MATCH_TYPES, OUTLIER, is_outlier
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.results import RATING_GAMES_SINCE
 
+SHARED_VARIANTS_SINCE = 11
+
 
 class Answers(TrainingTables):
     # These functions take the tables first, so they serve as methods without a further call.
@@ -114,6 +116,9 @@ class Answers(TrainingTables):
     def is_excused(self, item: Item) -> bool:
         new, grant = item.spec.new, item.grant
         assert grant is not None
+        if self.version >= SHARED_VARIANTS_SINCE and self._has_loop_or_campaign(new.class_key):
+            # A quarantine would stop all runs of the variant. Each loop and campaign stops by its own failures.
+            return True
         if self.version >= CONTROLLER_SINCE:
             if purpose_of(item) is Purpose.GATE and loop_of(self, item) is not None:
                 return True  # The loop replaces a model that cannot play, and the next one needs its gate.
@@ -129,3 +134,9 @@ class Answers(TrainingTables):
         if game is None:
             return False
         return grant.started_log_ms is None or (new.game is not None and new.game[2] != game.bundle)
+
+    def _has_loop_or_campaign(self, variant: str) -> bool:
+        if any(loop.class_key == variant and not loop.has_ended for loop in self.loops.values()):
+            return True
+        campaigns = self.campaigns.values()
+        return any(campaign.order.class_key == variant and not campaign.has_ended for campaign in campaigns)

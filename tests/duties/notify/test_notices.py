@@ -171,9 +171,10 @@ def test_a_finished_loop_is_told():
 
 def test_a_loop_in_quarantine_is_told_once_also_by_a_new_leader():
     queue = Told()
-    queue.start_loop()
     for node in ("n1", "n2", "n3", "n1", "n2"):
+        queue.done(ops.Add(new_item(work_type="selfplay", class_key="hex8_2p")))
         queue.end("no engine", node=node)
+    queue.start_loop()
     assert queue.after(0) == []
     [one] = queue.after(5000)
     assert one.topic == "loop_failed" and "in quarantine" in one.text and "no engine" in one.text

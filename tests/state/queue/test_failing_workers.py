@@ -119,15 +119,13 @@ def test_a_campaign_creates_few_items_for_a_worker_that_is_not_proven_broken_yet
     assert len(fleet.states()) < 20, "it would be 100 without a pause"
 
 
-@pytest.mark.parametrize(
-    ("count", "event"), [(1, "CAMPAIGN_PAUSED"), (2, "CAMPAIGN_PAUSED"), (4, "CONFIG_QUARANTINED")]
-)
-def test_a_campaign_that_fails_everywhere_still_stops_and_no_worker_is_blamed(count, event):
+@pytest.mark.parametrize("count", [1, 2, 4])
+def test_a_campaign_that_fails_everywhere_still_stops_and_no_worker_is_blamed(count):
     names = [f"w{number}" for number in range(count)]
     fleet = Fleet(names, names, slots=4)
     create(fleet, item_units=1)
-    fleet.run(100, 5000, lambda: event in dict(fleet.events))
-    assert event in dict(fleet.events)
+    fleet.run(100, 5000, lambda: "CAMPAIGN_PAUSED" in dict(fleet.events))
+    assert "CAMPAIGN_PAUSED" in dict(fleet.events) and "CONFIG_QUARANTINED" not in dict(fleet.events)
     assert not fleet.taken_out()
 
 

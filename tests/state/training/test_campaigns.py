@@ -374,12 +374,20 @@ def test_a_campaign_that_no_worker_can_run_is_reported_in_every_view() -> None:
 
 def test_a_campaign_in_quarantine_says_why() -> None:
     queue = Queue(limits=Limits(quarantine_failures=1, quarantine_nodes=1))
+    queue.done(ops.Add(new_item(work_type="selfplay", class_key="hex8_2p")))
+    [item] = queue.claim()
+    queue.done(ops.Fail(item["work_id"], item["lease"]["token"], "bad arguments", retryable=False))
+    create(queue)
+    tables = queue.machine.tables
+    assert "quarantine (bad arguments)" in idle_because(tables, tables.campaigns["k"])
+
+
+def test_a_campaign_keeps_the_error_of_its_last_item() -> None:
+    queue = Queue()
     create(queue)
     [item] = queue.claim()
     queue.done(ops.Fail(item["work_id"], item["lease"]["token"], "bad arguments", retryable=False))
-    tables = queue.machine.tables
-    assert "quarantine (bad arguments)" in idle_because(tables, tables.campaigns["k"])
-    assert tables.tallies["k"].error == "bad arguments"
+    assert queue.machine.tables.tallies["k"].error == "bad arguments"
 
 
 def test_two_campaigns_in_one_claim_do_not_exceed_items_max() -> None:
