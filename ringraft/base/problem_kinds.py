@@ -176,6 +176,11 @@ class Kind(StrEnum):
         Area.TRAINING,
         "A stage [never opened](../game-yaml.md#inputs-that-are-never-opened) its model or its games.",
     )
+    OPPONENT_FAILS = (
+        "opponent_fails",
+        Area.TRAINING,
+        "A league [leaves out a member](../league.md#members-that-fail) that fails where others work.",
+    )
     TRAINING_DIVERGED = (
         "training_diverged",
         Area.TRAINING,

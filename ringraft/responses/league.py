@@ -17,3 +17,5 @@ class LeagueRow(TypedDict):
     score: float | None
     """That of the loop's best models in their newest ``games`` against it. 0.5 is even for any number of players."""
     games: int
+    failure: str | None
+    """The newest failed item with its error, if the member is left out because it fails where others work."""

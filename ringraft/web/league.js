@@ -14,6 +14,7 @@ import { card, muted, table } from "./widgets.js";
  * @property {number} share
  * @property {number | null} score
  * @property {number} games
+ * @property {string | null} failure
  */
 
 const KINDS = {
@@ -36,7 +37,7 @@ export function leagueCard({ league }) {
   const columns = [
     ["Opponent", nameOf],
     ["Kind", ({ kind }) => KINDS[kind], "wide"],
-    ["Share of items", ({ share }) => percent(100 * share), "number"],
+    ["Share of items", ({ share, failure }) => (failure ? "Left out: it fails" : percent(100 * share)), "number"],
     ["Recent score", ({ score }) => (score === null ? NONE : percent(100 * score)), "number"],
     ["Games", ({ games }) => (games ? count(games) : NONE), "number wide"],
   ];

@@ -34,7 +34,7 @@ from ringraft.state.training.totals import Totals
 from ringraft.training.history import workers
 from tests import forking
 from tests.api.fake_node import SECRET
-from tests.api.training import test_rollback
+from tests.api.training import test_isolation, test_league, test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
@@ -346,6 +346,14 @@ async def stalled_loops(run):
     await run.post("/loop/start", **TOY, name="d")
     await test_stalls.wait(run, minutes=61)
     yield listed(run, "loop_stalled")
+
+
+@example("opponent_fails")
+async def failing_opponent(run):
+    with tempfile.TemporaryDirectory() as directory:
+        league = test_league.League(run.api, Path(directory))
+        await test_isolation.with_a_failing_member(league, "endless", "training")
+    yield listed(run, "opponent_fails")
 
 
 @example("match_uneven")

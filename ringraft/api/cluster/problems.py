@@ -20,6 +20,7 @@ from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
+from ringraft.problems.league import of_leagues
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.matches import of_gates, of_results
 from ringraft.problems.outliers import of_outliers
@@ -101,6 +102,7 @@ def include_sources(service: Service) -> None:
         training=of_training,
         strength=of_strength,
         gates=of_gates,
+        leagues=of_leagues,
         lineages=of_lineages,
         outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
         loops=lambda tables: of_loops(service, tables),

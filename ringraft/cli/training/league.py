@@ -16,12 +16,16 @@ def _name(member: Mapping[str, Any]) -> str:
     return short_agent(member["agent"]) if member["agent"] else f"{member['run']} (no model yet)"
 
 
+def _share(member: Mapping[str, Any]) -> str:
+    return "fails" if member.get("failure") else f"{member['share']:.0%}"
+
+
 TABLE: Final = Rows(
     "league",
     {
         "!OPPONENT": _name,
         "KIND": "kind",
-        "!SHARE#": lambda member: f"{member['share']:.0%}",
+        "!SHARE#": _share,
         "SCORE#": lambda member: None if member["score"] is None else f"{member['score']:.2f}",
         "GAMES#": lambda member: member["games"] or None,
     },

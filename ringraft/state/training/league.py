@@ -1,6 +1,10 @@
 """Draws the opponents of a loop's items from its pool, and sums the loop's matches against each opponent.
 
 The controller chooses the pool and its weights from those sums (``training/controller/league.py``).
+
+An item that fails against a member counts against that member, and not against the loop. The controller gives the
+member no more items until one has completed against another opponent. So code that fails against everyone is soon
+left with the best model, where its failures count against the loop.
 """
 
 from __future__ import annotations
@@ -11,11 +15,15 @@ from itertools import accumulate
 from math import lcm
 from typing import Any, Final
 
-from ringraft.state.training import generations
+from ringraft.state.model import Purpose, WorkState
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.records import Item
+from ringraft.state.training import generations, loops
 from ringraft.state.training.match_counts import COUNTS, SHARERS, read_shared
 from ringraft.state.training.records import League, LeagueMember, MemberKind, Rivalry, Score, TrainingTables
 
 LEAGUES_SINCE: Final = 10
+FAULTS_SINCE: Final = 11
 OPPONENT_CHARS_MAX: Final = 80
 LEAGUE_OPPONENT: Final = "league_opponent"
 """The name of self-play's opponent among the inputs that a program did not open. ``opponent`` is that of a match."""
@@ -58,6 +66,18 @@ def _is_abandoned(tables: TrainingTables, key: str, member: LeagueMember) -> boo
     """A claim may come between a rollback and the controller's next pool."""
     is_own = member.kind is MemberKind.EARLIER and member.run == key
     return is_own and generations.is_abandoned(tables, key, member.generation)
+
+
+def has_failed_against_member(tables: TrainingTables, item: Item) -> bool:
+    """Return whether a loop's self-play or training has started and failed against another model or a fixed agent."""
+    if tables.version < FAULTS_SINCE or item.state is not WorkState.FAILED or loops.could_not_start(item):
+        return False
+    if loops.purpose_of(item) not in (Purpose.PLAY, Purpose.TRAIN):
+        return False
+    config = unpacked_map(item.spec.new.config)
+    opponent = config.get("opponent")
+    is_member = isinstance(opponent, str) and opponent != config.get("model")
+    return is_member and loops.loop_id_of(tables, item) in tables.leagues
 
 
 def rival_name(member: LeagueMember) -> str:

@@ -410,6 +410,19 @@ class Rivalry:
     """The newest first."""
 
 
+@record
+class MemberFault:
+    """The failures of one work type against a member of a league, since such an item last completed against it."""
+
+    agent: str
+    work_type: str
+    newest: Failures
+    proofs: int = 0
+    """How often a failure was followed by a completion against another opponent."""
+    is_unexplained: bool = True
+    """Whether no such completion has followed the newest failure, so that the fault may be everyone's."""
+
+
 @stored("league", key=lambda one: one.loop_id, since=10)
 class LeagueRecord(Stored):
     """The pool of a loop whose items get an opponent, and its recent scores. ``training.league`` reads it."""
@@ -417,6 +430,7 @@ class LeagueRecord(Stored):
     loop_id: str
     league: League
     rivalries: tuple[Rivalry, ...] = ()
+    faults: Annotated[tuple[MemberFault, ...], Since(11)] = ()
 
 
 @positional

@@ -25,7 +25,7 @@ from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.league import LEAGUES_SINCE, spread, with_opponent
 from ringraft.training import catalog
-from ringraft.training.history.league import recent_scores, score_among, sum_scores
+from ringraft.training.history.league import PROOFS_MIN, faults_of, recent_scores, score_among, sum_scores
 from ringraft.training.history.loops import best_of, config_of, settings_of
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.steps import Step
@@ -35,6 +35,9 @@ WEIGHT: Final = 1_000_000
 HALVING_SCORE: Final = 0.05
 """A member's weight halves with this much more score against it. With twice as much, circles last longer."""
 FIXED_KINDS: Final = (MemberKind.AGENT, MemberKind.MODEL)
+FIRST_PAUSE_MS: Final = 300_000
+PAUSE_MS_MAX: Final = 86_400_000
+"""A member that keeps failing is tried again after a pause, which doubles up to this. It may have had bad luck."""
 
 
 def priority(kind: MemberKind, score: float) -> float:
@@ -125,7 +128,19 @@ def match_opponents(tables: Tables, loop: LoopRecord) -> list[str]:
     if league is None:
         return []
     members = sorted(league.members[1:], key=lambda member: sum_scores(recent_scores(tables, loop, member)).generation)
-    return list(dict.fromkeys(member.agent for member in members if member.agent))
+    return list(dict.fromkeys(member.agent for member in members if _can_play(tables, loop, member)))
+
+
+def _can_play(tables: Tables, loop: LoopRecord, member: LeagueMember) -> bool:
+    """Return whether a member may get items now. ``state.training.league`` explains what its failures mean."""
+    for fault in faults_of(tables, loop, member):
+        if fault.is_unexplained:
+            return False
+        if fault.proofs >= PROOFS_MIN:
+            pause_ms = min(PAUSE_MS_MAX, FIRST_PAUSE_MS << (fault.proofs - PROOFS_MIN))
+            if tables.log_ms < fault.newest.log_ms + pause_ms:
+                return False
+    return bool(member.agent)
 
 
 def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
@@ -221,7 +236,7 @@ def _weighted(
         total = sum_scores(recent_scores(tables, loop, member))
         # One even game on top keeps a few results from deciding too much.
         score = score_among(total, players, even_games=1)
-        priorities.append(priority(member.kind, score) if member.agent else 0.0)
+        priorities.append(priority(member.kind, score) if _can_play(tables, loop, member) else 0.0)
     scale = share * WEIGHT / sum(priorities) if any(priorities) else 0.0
     weighted = [replace(member, weight=round(scale * own)) for member, own in zip(members, priorities, strict=True)]
     return (replace(best, weight=round(WEIGHT * (1 - share)) if any(priorities) else WEIGHT), *weighted)

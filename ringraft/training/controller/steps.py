@@ -22,6 +22,7 @@ from ringraft.state.training import loops
 from ringraft.state.training.completion import purpose_in_gauntlet
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import with_game
+from ringraft.state.training.league import has_failed_against_member
 from ringraft.training.controller import failures, inputs, league
 from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD, WORK_TYPE
 from ringraft.training.planners.game import Game
@@ -80,8 +81,9 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
     failed = tables.item(step.result["failed_item"])
     purpose = Purpose.TRAIN if failed is None else loops.purpose_of(failed)
     failed_tries = None
-    # The state machine has counted a training already.
-    if purpose is not Purpose.TRAIN:
+    # The state machine has already counted a training, and a failure against a member of the league.
+    is_counted = purpose is Purpose.TRAIN or (failed is not None and has_failed_against_member(tables, failed))
+    if not is_counted:
         count = 1 if loop.failed_tries is None else loop.failed_tries.count + 1
         if count >= failures.TRIES_MAX:
             return step, None

@@ -7,13 +7,29 @@ from typing import Final
 
 from ringraft.games.description import players_of
 from ringraft.responses.league import LeagueRow
-from ringraft.state.records import League, LeagueMember, LoopRecord, MemberKind, Score
+from ringraft.state.records import League, LeagueMember, LoopRecord, MemberFault, MemberKind, Score
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations
+from ringraft.state.training import generations, loops
 from ringraft.state.training.league import POINT, rival_name
 from ringraft.training.ratings.statistics import between_two
 
 DIGITS: Final = 4
+PROOFS_MIN: Final = 3
+"""A member is to blame once it has failed this often in a row, and each time another opponent has worked afterwards."""
+
+
+def faults_of(tables: Tables, loop: LoopRecord, member: LeagueMember) -> list[MemberFault]:
+    """Return the failures against a member with the game's current code, one entry for each work type."""
+    record = tables.leagues.get(loop.loop_id)
+    if record is None or member.kind is MemberKind.BEST:
+        return []
+    version = loops.game_version(tables, loop)
+    return [fault for fault in record.faults if fault.agent == member.agent and fault.newest.game_version == version]
+
+
+def proven_fault(tables: Tables, loop: LoopRecord, member: LeagueMember) -> MemberFault | None:
+    """Return the fault of a member that keeps failing where others work, or None."""
+    return next((fault for fault in faults_of(tables, loop, member) if fault.proofs >= PROOFS_MIN), None)
 
 
 def recent_scores(tables: Tables, loop: LoopRecord, member: LeagueMember) -> list[Score]:
@@ -40,6 +56,7 @@ def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[League
     rows: list[LeagueRow] = []
     for member in league.members:
         total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member))
+        fault = proven_fault(tables, loop, member)
         rows.append(
             {
                 "kind": member.kind.value,
@@ -49,6 +66,7 @@ def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[League
                 "share": round(member.weight / weights, DIGITS),
                 "score": round(score_among(total, players_of(loop.class_key)), DIGITS) if total.games else None,
                 "games": total.games,
+                "failure": None if fault is None else f"{fault.newest.work_id}: {fault.newest.error}",
             }
         )
     return rows

@@ -4,8 +4,8 @@ Failures alone prove nothing, because a bug fails everywhere. The proof is anoth
 failed on this one, or of an item of the same campaign. Any completion on the worker itself clears its record. After a
 pause the worker gets one item on trial, and the pause doubles if that fails too.
 
-Work that has changed in between is not the same work. So a proof needs the same code and parameters as the failure, and
-a campaign's failures are forgotten when its owner changes or resumes it.
+Work that has changed in between is not the same work. So a proof needs the same code, parameters and opponent as the
+failure, and a campaign's failures are forgotten when its owner changes or resumes it.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ ERROR_CHARS_MAX = 200
 REVISIONS_SINCE = 8
 REVISION_BYTES = 4
 SETUPS_SINCE = 10
+OPPONENTS_SINCE = 11
 ONE_SETUP_MS = 60_000
 """The items that cannot start on a worker within this time are one failure. All that wait for a setup fail with it."""
 
@@ -90,7 +91,7 @@ class Effects:
         excerpt = " ".join(error.split())[:ERROR_CHARS_MAX]
         record = replace(known, items=items, failures=known.failures + 1, error=excerpt, last_log_ms=at.log_ms)
         if tables.version >= REVISIONS_SINCE:
-            revisions = dict(known.revisions) | {spec.id: _revision(item)}
+            revisions = dict(known.revisions) | {spec.id: _revision(tables, item)}
             record = replace(record, revisions=tuple((one, revisions[one]) for one, _ in items if revisions.get(one)))
         if tables.version >= SETUPS_SINCE and _failed_in_setup(item):
             if record.setup_log_ms is not None and at.log_ms - record.setup_log_ms < ONE_SETUP_MS:
@@ -110,7 +111,7 @@ class Effects:
         self.clear((name, work_type) for name in own)
         failed_at = {name: index for name, index, _ in spec.retries.failures} if spec.retries else {}
         names = failed_at if campaign is None else [key[0] for key in tables.worker_faults if key[1] == work_type]
-        revision = _revision(done) if names else b""
+        revision = _revision(tables, done) if names else b""
         for name in sorted(names):
             record = tables.worker_faults.get((name, work_type))
             if record is None or record.suspensions or name in own:
@@ -166,12 +167,16 @@ def _failed_in_setup(item: Item) -> bool:
     return has_code and item.grant is not None and item.grant.started_log_ms is None
 
 
-def _revision(item: Item) -> bytes:
-    """A checksum of the code and the parameters that a registered game's item runs with; empty for any other item."""
+def _revision(tables: QueueTables, item: Item) -> bytes:
+    """A checksum of the code, the parameters and the opponent of a registered game's item; empty for any other item."""
     new = item.spec.new
     if new.game is None:
         return b""
-    return hashlib.sha256(new.game[2] + msgpack.packb(unpacked_map(new.config).get("params"))).digest()[:REVISION_BYTES]
+    config = unpacked_map(new.config)
+    inputs = new.game[2] + msgpack.packb(config.get("params"))
+    if tables.version >= OPPONENTS_SINCE and config.get("opponent") not in (None, config.get("model")):
+        inputs += msgpack.packb(config["opponent"])
+    return hashlib.sha256(inputs).digest()[:REVISION_BYTES]
 
 
 def after_repair(tables: QueueTables, campaigns: Container[str]) -> dict[RecordId, None]:

@@ -1,4 +1,4 @@
-"""Records a loop's pool of opponents, and the results of its rating games."""
+"""Records a loop's pool of opponents, the results of its rating games, and the failures against its members."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, league, loops
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.match_counts import SHARERS
-from ringraft.state.training.records import League, LeagueRecord, MemberKind, TrainingTables
+from ringraft.state.training.records import Failures, League, LeagueRecord, MemberFault, MemberKind, TrainingTables
 
 
 @decides(ops.SetLeague)
@@ -24,8 +24,37 @@ def set_league(tables: TrainingTables, op: ops.SetLeague, at: EntryContext) -> D
     known = tables.leagues.get(op.loop_id)
     record = None
     if op.league is not None:
-        record = LeagueRecord(op.loop_id, op.league, () if known is None else known.rivalries)
+        record = LeagueRecord(op.loop_id, op.league) if known is None else replace(known, league=op.league)
     return Decision(Done({}), records={("league", op.loop_id): record})
+
+
+def with_failure(record: LeagueRecord, item: Item, failure: Failures) -> LeagueRecord:
+    """Count an item that has failed against a member. The count begins anew with each version of the game."""
+    added = MemberFault(unpacked_map(item.spec.new.config)["opponent"], item.spec.new.work_type, failure)
+    faults = []
+    for fault in record.faults:
+        if (fault.agent, fault.work_type) != (added.agent, added.work_type):
+            faults.append(fault)
+        elif fault.newest.game_version > failure.game_version:
+            return record
+        elif fault.newest.game_version == failure.game_version:
+            added = replace(added, newest=replace(failure, count=fault.newest.count + 1), proofs=fault.proofs)
+    return replace(record, faults=(*faults, added)[-league.RIVALRIES_MAX :])
+
+
+def with_completion(record: LeagueRecord, item: Item) -> LeagueRecord:
+    """Clear the fault of a completed item's opponent, and count the item as a proof against the other members."""
+    opponent = unpacked_map(item.spec.new.config).get("opponent")
+    faults = []
+    for fault in record.faults:
+        is_alike = fault.work_type == item.spec.new.work_type and fault.newest.game_version == loops.version_of(item)
+        if is_alike and fault.agent == opponent:
+            continue
+        if is_alike and fault.is_unexplained:
+            faults.append(replace(fault, proofs=fault.proofs + 1, is_unexplained=False))
+        else:
+            faults.append(fault)
+    return replace(record, faults=tuple(faults))
 
 
 def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result: dict[str, Any]) -> LeagueRecord:

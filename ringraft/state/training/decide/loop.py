@@ -105,6 +105,7 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
             loop.records["campaign", known.campaign_id] = replace(known, order=order, changed_wall_ms=at.wall_ms)
     loop.record = replace(record, changes=op.changes, order=op.order, changed_wall_ms=at.wall_ms)
     loop.forget_worker_failures()
+    loop.forget_member_failures()
     if tables.version < changes.CHANGES_SINCE:
         loop.emit("LOOP_CHANGED")
         return loop.answer("set")
@@ -251,6 +252,15 @@ class LoopChanges:
                 if not fault.suspensions and any(self._owns(work_id) for work_id, _ in fault.items):
                     self.records["worker_fault", key] = None
 
+    def forget_member_failures(self) -> None:
+        pool = self._league_record()
+        if pool is not None and pool.faults:
+            self.records["league", pool.loop_id] = replace(pool, faults=())
+
+    def _league_record(self) -> LeagueRecord | None:
+        name = self.record.loop_id
+        return self.records.get(("league", name)) or self._tables.leagues.get(name)
+
     def _owns(self, work_id: str) -> bool:
         item = self._tables.items.get(work_id)
         return item is not None and loops.loop_id_of(self._tables, item) == self.record.loop_id
@@ -292,6 +302,7 @@ class LoopChanges:
         if self.record.state == ACTIVE:
             return None
         self.forget_worker_failures()
+        self.forget_member_failures()
         if self.record.state == PAUSED:
             self.set_state(ACTIVE, "LOOP_RESUMED")
             return None

@@ -29,12 +29,14 @@ from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
+from ringraft.state.training.league import has_failed_against_member
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
 from ringraft.state.training.results import games_played, trained_model, wants_more_games
 
 HISTORY_MAX = 100
 """The newest generations that an endless loop lists."""
+MEMBER_ERROR_CHARS_MAX = 200
 NO_MODEL = "it completed without a model: write exactly one artifact, or name the model in the result"
 
 
@@ -119,7 +121,9 @@ class LoopFollower(LoopChanges):
 
     def _count_end(self, item: Item, result: dict[str, Any]) -> None:
         assert item.end is not None
-        purpose = loops.purpose_of(item)
+        purpose, pool = loops.purpose_of(item), self._league_record()
+        if pool is not None and pool.faults and item.state is COMPLETED:
+            self.records["league", pool.loop_id] = league.with_completion(pool, item)
         if purpose is Purpose.STEP:
             if not self.record.is_endless and loops.is_step(self._tables, item):
                 self._step_ended(item, result)
@@ -133,6 +137,11 @@ class LoopFollower(LoopChanges):
                 self.record = replace(self.record, failed_starts=failed_starts)
                 if purpose is Purpose.TRAIN:
                     self.record = replace(self.record, avoided=failed_starts.node_id)
+        elif pool is not None and has_failed_against_member(self._tables, item):
+            failure = self._one_more(None, purpose, item, (item.error or "")[:MEMBER_ERROR_CHARS_MAX])
+            self.records["league", pool.loop_id] = league.with_failure(pool, item, failure)
+            if purpose is Purpose.TRAIN:
+                self.record = replace(self.record, avoided=failure.node_id)
         elif purpose is Purpose.PLAY:
             self._played(item)
         elif purpose is Purpose.TRAIN:
@@ -141,9 +150,8 @@ class LoopFollower(LoopChanges):
             self._rated(item, result)
 
     def _rated(self, match: Item, result: dict[str, Any]) -> None:
-        name = self.record.loop_id
-        if (known := self.records.get(("league", name)) or self._tables.leagues.get(name)) is not None:
-            self.records["league", name] = league.with_match(self._tables, known, match, result)
+        if (pool := self._league_record()) is not None:
+            self.records["league", pool.loop_id] = league.with_match(self._tables, pool, match, result)
 
     def _step_ended(self, step: Item, result: dict[str, Any]) -> None:
         assert step.end is not None
