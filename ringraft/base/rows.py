@@ -12,6 +12,7 @@ import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -32,6 +33,9 @@ BINARY: Final = {
     b"\xd0\xcf\x11\xe0": "an Excel workbook",
     b"\x1f\x8b": "compressed with gzip",
     b"\x28\xb5\x2f\xfd": "compressed with zstd",
+    **{b"BZh%d1AY&SY" % level: "compressed with bzip2" for level in range(1, 10)},
+    b"\xfd7zXZ\0": "compressed with xz",
+    b"7z\xbc\xaf\x27\x1c": "a 7z archive",
     b"{\\rtf": "rich text",
 }
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=([,;\t|])"?[,;\t|]*\n', re.IGNORECASE)
@@ -102,9 +106,7 @@ def parse_rows(data: bytes, name: str, *, commas: Commas | None = None) -> Rows:
         start = text[_skip(text, 0) :]
         is_json = suffix in (".jsonl", ".ndjson", ".json") or re.match(r'(\[\s*)?\{\s*["}]', start) is not None
         table.is_csv = not is_json
-        for line, row in _json_rows(text) if is_json else _csv_rows(text, commas, table):
-            if len(table.rows) == ROWS_MAX:
-                raise RowsError(f"has more than {ROWS_MAX} rows; split it")
+        for line, row in _all_rows(_json_rows(text)) if is_json else _csv_rows(text, commas, table):
             table.rows.append(row)
             table.lines.append(line)
         if not table.rows:
@@ -113,6 +115,14 @@ def parse_rows(data: bytes, name: str, *, commas: Commas | None = None) -> Rows:
         raise RowsError(f"{table.name}: {error}") from None
     table.warnings = [f"{table.name}: {warning}" for warning in table.warnings]
     return table
+
+
+def _all_rows(rows: Iterator[tuple[int, dict[str, Any]]]) -> list[tuple[int, dict[str, Any]]]:
+    """Return the rows with their lines. Raises RowsError if there are too many."""
+    first_rows = list(islice(rows, ROWS_MAX + 1))
+    if len(first_rows) > ROWS_MAX:
+        raise RowsError(f"has more than {ROWS_MAX} rows; split it")
+    return first_rows
 
 
 def _decode(data: bytes, table: Rows) -> str:
@@ -197,25 +207,44 @@ def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[i
     if comments and not _is_header(comments[0].strip().rpartition("\n")[2], text[comments.end() :]):
         text = "\n" * comments[0].count("\n") + text[comments.end() :]
     delimiter = declared[1] if declared else _delimiter(text)
-    records = _without_title(_records(text, delimiter), table)
-    if not records:
+    records = _records(text, delimiter)
+    sample = list(islice(records, SAMPLE_ROWS))
+    below_title = _without_title(sample, table)
+    if not below_title:
         return
-    (header_line, header), body = records[0], records[1:]
-    is_spaced = any(cell.startswith(" ") for cell in header[1:])
-    if is_spaced:
-        body = [record for record in _records(text, delimiter, is_spaced=True) if record[0] > header_line]
+    header_line, header = below_title[0]
+    top = [cells for line, cells in sample if line <= header_line]
+    body: Iterator[Record] = chain(below_title[1:], records)
+    if any(cell.startswith(" ") for cell in header[1:]):
+        body = (record for record in _records(text, delimiter, is_spaced=True) if record[0] > header_line)
         header = next(csv.reader([delimiter.join(header)], delimiter=delimiter, skipinitialspace=True))
-    is_padded = any(cell.endswith(" ") for cell in header[:-1])
-    names = _names(header_line, header)
-    rows = []
-    for line, cells in body:
-        is_comment = cells[0].startswith("#") and len(cells) < len(names)
-        if not is_comment and [cell.strip() for cell in cells] != names:  # Joined files repeat their header.
-            row = _row(line, cells, names, delimiter, header_line)
-            rows.append((line, {name: cell.strip() for name, cell in row.items()} if is_padded else row))
+    if declared:
+        top += [cells for _, cells in _records(declared[0], delimiter)]
+    rows = _all_rows(_body_rows(body, (header_line, header), top, delimiter))
     _read_commas(rows, delimiter, commas)
     table.warnings += _odd_rows(rows)
     yield from rows
+
+
+def _body_rows(
+    body: Iterator[Record], header: Record, top: list[list[str]], delimiter: str
+) -> Iterator[tuple[int, dict[str, str]]]:
+    """Yield the rows below the header, but no comment, and none of the ``top`` lines, which joined files repeat."""
+    header_line, headings = header
+    names = _names(header_line, headings)
+    is_padded = any(cell.endswith(" ") for cell in headings[:-1])
+    repeated = [names, *([cell.strip() for cell in cells] for cells in top)]
+    sorted_names = sorted(names)
+    for line, cells in body:
+        stripped = [cell.strip() for cell in cells]
+        if stripped in repeated or (cells[0].startswith("#") and len(cells) < len(names)):
+            continue
+        if sorted(stripped) == sorted_names:
+            raise RowsError(
+                f"line {line} is a header with the columns of line {header_line} in another order; "
+                "give the joined files one order of columns"
+            )
+        yield line, _row(line, stripped if is_padded else cells, names, delimiter, header_line)
 
 
 def _is_header(comment: str, rest: str) -> bool:
@@ -227,24 +256,18 @@ def _is_header(comment: str, rest: str) -> bool:
     return bool(comment) and any(_NUMBER.fullmatch(cell.strip()) for cell in cells)
 
 
-def _records(
-    text: str, delimiter: str, *, is_spaced: bool = False, limit: int = ROWS_MAX + SAMPLE_ROWS
-) -> list[Record]:
-    """Return the first ``limit`` non-empty rows."""
+def _records(text: str, delimiter: str, *, is_spaced: bool = False) -> Iterator[Record]:
+    """Yield the rows that are not empty."""
     reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
-    found: list[Record] = []
     line = 1
     try:
         for cells in reader:
             if any(cell.strip() for cell in cells):
-                found.append((line, cells))
-            if len(found) >= limit:
-                break
+                yield line, cells
             line = reader.line_num + 1
     except csv.Error as error:
         fix = 'close each quoted cell, and write a quote inside one as ""'
         raise RowsError(f"line {line} is not valid CSV ({error}); {fix}") from None
-    return found
 
 
 def _delimiter(text: str) -> str:
@@ -252,7 +275,7 @@ def _delimiter(text: str) -> str:
     splits, fits, errors = [], [], []
     for delimiter in DELIMITERS:
         try:
-            records = _without_title(_records(text, delimiter, is_spaced=True, limit=SAMPLE_ROWS), Rows(""))
+            records = _without_title(list(islice(_records(text, delimiter, is_spaced=True), SAMPLE_ROWS)), Rows(""))
         except RowsError:
             if delimiter in text.lstrip().partition("\n")[0]:
                 errors.append(delimiter)
@@ -272,7 +295,7 @@ def _without_title(records: list[Record], table: Rows) -> list[Record]:
 
     A title row has one filled cell. It is either followed by an empty row, or padded with empty cells by a spreadsheet.
     """
-    filled = [[cell for cell in cells if cell.strip()] for _, cells in records[:SAMPLE_ROWS]]
+    filled = [[cell for cell in cells if cell.strip()] for _, cells in records]
     first = next((number for number, cells in enumerate(filled) if len(cells) > 1), 0)
     if not first or first == len(filled) - 1 or any(_NUMBER.fullmatch(cell.strip()) for cell in filled[first]):
         return records

@@ -1,5 +1,8 @@
 """Reading CSV and JSON Lines files as spreadsheets and people save them, and the errors for invalid files."""
 
+import bz2
+import lzma
+
 import pytest
 
 from ringraft.base.rows import RowsError, as_argument, read_rows
@@ -105,4 +108,27 @@ def test_a_decimal_comma_needs_the_commas_option(tmp_path):
 )
 def test_an_ambiguous_or_broken_file_is_refused_with_the_cause(tmp_path, content, cause):
     with pytest.raises(RowsError, match=cause):
+        read(tmp_path, content)
+
+
+@pytest.mark.parametrize("top", ["a,b\n", "a, b\n", "# a,b\n", "sep=,\na,b\n", "Results,\na,b\n"])
+def test_joined_files_are_read_whole_or_refused(tmp_path, monkeypatch, top):
+    monkeypatch.setattr("ringraft.base.rows.ROWS_MAX", 200)
+    part = top + "1,2\n3,4\n"
+    assert read(tmp_path, part * 100)[0] == [{"a": "1", "b": "2"}, {"a": "3", "b": "4"}] * 100
+    with pytest.raises(RowsError, match="more than 200 rows"):
+        read(tmp_path, part * 100 + "5,6\n")
+
+
+def test_joined_files_with_their_columns_in_different_orders_are_refused(tmp_path):
+    with pytest.raises(RowsError, match=r"line 3 is a header .* another order"):
+        read(tmp_path, "a,b\n1,2\nb,a\n2,1\n")
+
+
+@pytest.mark.parametrize(
+    ("content", "kind"),
+    [(bz2.compress(b"a,b"), "bzip2"), (lzma.compress(b"a,b"), "xz"), (b"7z\xbc\xaf\x27\x1c\0\4", "7z")],
+)
+def test_a_compressed_file_is_named_as_such(tmp_path, content, kind):
+    with pytest.raises(RowsError, match=f"is (compressed with|a) {kind}"):
         read(tmp_path, content)
