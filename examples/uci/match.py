@@ -56,11 +56,21 @@ def opening_of(pair: int, seed: int) -> chess.Board:
             return board
 
 
+def outcome_of(board: chess.Board) -> chess.Outcome | None:
+    """Return how the game has ended, if it has. A draw needs a repetition or fifty moves that are on the board."""
+    outcome = board.outcome()
+    if outcome is None and board.is_repetition(3):
+        return chess.Outcome(chess.Termination.THREEFOLD_REPETITION, winner=None)
+    if outcome is None and board.is_fifty_moves():
+        return chess.Outcome(chess.Termination.FIFTY_MOVES, winner=None)
+    return outcome
+
+
 def play(
     white: chess.engine.SimpleEngine, black: chess.engine.SimpleEngine, opening: chess.Board, nodes: int
 ) -> chess.Board:
     board, game = opening.copy(), object()  # A new game object makes python-chess send ucinewgame.
-    while not board.is_game_over(claim_draw=True) and board.ply() < PLIES_MAX:
+    while outcome_of(board) is None and board.ply() < PLIES_MAX:
         engine = white if board.turn == chess.WHITE else black
         board.push(engine.play(board, chess.engine.Limit(nodes=nodes), game=game).move)
     return board
@@ -95,7 +105,7 @@ def main() -> None:
             colour, order = (chess.WHITE, 1) if number % 2 == 0 else (chess.BLACK, -1)
             board = play(*[first, second][::order], opening_of(number // 2, args.seed), args.nodes)
             played.add((colour, *board.move_stack))
-            outcome = board.outcome(claim_draw=True)
+            outcome = outcome_of(board)
             winner = outcome.winner if outcome else None
             counts["draws" if winner is None else "wins" if winner == colour else "losses"] += 1
             white, black = args.names[::order]

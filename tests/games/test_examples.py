@@ -115,6 +115,27 @@ def test_chess_openings_do_not_repeat_across_items():
     assert int(output_of("uci", "-c", code)) >= 198
 
 
+@pytest.mark.parametrize(
+    ("line", "ending"),
+    [
+        ("f3 e5 g4 Nh6 Nc3 Ng8 Nb1 Nh6 Nc3 Ng8 Nb1 Qh4#", "12 0-1"),
+        ("Nf3 Nf6 Ng1 Ng8 Nf3 Nf6 Ng1 Ng8 e4", "8 1/2-1/2"),
+    ],
+)
+def test_a_chess_game_is_drawn_only_by_a_repetition_that_was_played(line, ending):
+    need_module("chess")
+    code = f"""
+import chess, match, types
+moves = {line!r}.split()
+def play(board, *_, **__):
+    return types.SimpleNamespace(move=board.parse_san(moves[board.ply()]))
+engine = types.SimpleNamespace(play=play)
+board = match.play(engine, engine, chess.Board(), 1)
+print(board.ply(), match.outcome_of(board).result())
+"""
+    assert output_of("uci", "-c", code).strip() == ending
+
+
 def test_chess_items_take_the_lines_of_the_book_in_turn():
     need_module("chess")
     code = "import match; print(len({(*match.opening_of(n, n // 5).move_stack[:6],) for n in range(12)}))"
