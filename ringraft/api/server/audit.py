@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -30,6 +31,7 @@ Stopping a node and starting an election must work without a leader, so they pro
 """
 
 HIDDEN = frozenset({"token", "secret", "sha256", "url", "receiver"})
+_SCHEME = re.compile(r"[a-z][a-z0-9]{0,15}://")
 
 
 def is_audited(route: Route) -> bool:
@@ -47,7 +49,7 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
         return
     body = {
         "action": f"{route.method} {path}"[:ACTION_CHARS_MAX],
-        "detail": _summary(body) if route.body is not None else "",
+        "detail": _summary(call, body) if route.body is not None else "",
         "node_id": node_id,
     }
     now_s = asyncio.get_running_loop().time()
@@ -91,6 +93,17 @@ async def append_entry(call: Call) -> Reply:
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
-def _summary(body: Any) -> str:
-    shown = {name: "…" if name in HIDDEN else value for name, value in body.items()} if isinstance(body, dict) else {}
+def _without_secret(call: Call, value: Any) -> str:
+    """Return what an entry may say of a hidden field: a receiver's id, or the scheme of a URL."""
+    if not isinstance(value, str):
+        return "…"
+    if call.service.has_log and value in call.node.replica.machine.tables.receivers:
+        return value
+    scheme = _SCHEME.match(value)
+    return f"{scheme[0]}…" if scheme else "…"
+
+
+def _summary(call: Call, body: Any) -> str:
+    fields = body if isinstance(body, dict) else {}
+    shown = {name: _without_secret(call, value) if name in HIDDEN else value for name, value in fields.items()}
     return json.dumps(shown, ensure_ascii=True)[:DETAIL_CHARS_MAX] if shown else ""

@@ -210,3 +210,17 @@ async def test_a_recorded_result_names_its_author(api):
     result = {"board_type": "hex8", "candidate": "1" * 64, "opponent": "random", "wins": 9, "losses": 1}
     await ok(api.post("/elo/result", result, **sent_by("submitter")))
     assert [row["author"] for row in (await ok(api.get("/elo/history")))["items"]] == ["submitter:s"]
+
+
+async def test_an_entry_names_its_subject(api):
+    model = "1" * 64
+    for name in ("wide net", None):
+        await ok(api.post("/elo/name", {"config": "hex8", "agent": model, "name": name}, **sent_by("submitter")))
+    results = [{"key": str(n), "candidate": f"{n:064x}", "opponent": "random", "wins": 1} for n in range(20)]
+    await ok(api.post("/elo/import", {"config": "hex8", "import_id": "import-1", "results": results}))
+    receiver = (await ok(api.post("/notify/add", {"url": "json://127.0.0.1:1/hunter2"})))["id"]
+    await ok(api.post("/notify/remove", {"receiver": receiver}))
+    removed, added, imported, unnamed, named = (entry["detail"] for entry in await entries(api))
+    assert (named, unnamed) == (f'hex8_2p: {model} is named "wide net"', f"hex8_2p: {model} loses its name")
+    assert imported == Naming("import-1", "hex8_2p")
+    assert receiver in removed and "json://" in added and "hunter2" not in added

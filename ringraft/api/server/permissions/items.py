@@ -48,7 +48,7 @@ def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> 
         yield Act(effects.RUN_COMMAND, _text(config.get("command")))
         return
     if new.work_type == RECORDED:
-        yield Act(effects.RECORD_RESULT, _text(config))
+        yield Act(effects.RECORD_RESULT, f"{key_of(new)} {_text(config)}")
         return
     if new.work_type == TRAINING or (new.work_type == PLAN_TYPE and _may_promote(config)):
         if new.class_key:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -124,6 +125,12 @@ def _unpin(tables: Tables, op: ops.UnpinFile) -> Iterator[Act]:
     yield Act(effects.DROP_KEPT if drops_kept else effects.UNPIN, op.sha256.hex())
 
 
+def _name_agents(tables: Tables, op: ops.NameAgents) -> Iterator[Act]:
+    for named in op.names:
+        change = f"is named {json.dumps(named.name)}" if named.name else "loses its name"
+        yield Act(effects.STEER, f"{op.variant}: {named.agent} {change}")
+
+
 def _lock(tables: Tables, op: ops.LockRequest | ops.LockRenew | ops.LockRelease) -> Iterator[Act]:
     yield Act(effects.LOCK_FLEET, op.name) if op.name == FLEET_LOCK else Act(effects.AS_ROUTE)
 
@@ -186,7 +193,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.ExcludeResults: effects.EXCLUDE,
     ops.IncludeResults: effects.EXCLUDE,
     ops.ExcludeMatch: effects.STEER,
-    ops.NameAgents: effects.STEER,
+    ops.NameAgents: _name_agents,
     ops.DeleteDataset: effects.DELETE,
     ops.OpenVolume: effects.ADD_WORK,
     ops.AddGame: effects.SHIP_CODE,
