@@ -60,6 +60,14 @@ async def add(target: Target, url: str | None, url_file: Path | None, topics: tu
     render(done, printed(done["id"]), f"{done['status']}; try it with: ringraft notify test {done['id']}")
 
 
+def _lines_of_standard_input() -> list[str]:
+    """Raises CredentialError, UnicodeError."""
+    text = sys.stdin.read(FILE_BYTES_MAX + 1)
+    if len(text) > FILE_BYTES_MAX:
+        raise CredentialError(f"has more than {FILE_BYTES_MAX} characters; give only the URL")
+    return parse_credentials(text)
+
+
 def _read_url(given: str | None, path: Path | None) -> str:
     if given not in (None, "-") and path is not None:
         raise click.UsageError("give either URL or --url-file")
@@ -69,7 +77,7 @@ def _read_url(given: str | None, path: Path | None) -> str:
         return str(click.prompt("URL (not shown)", hide_input=True, err=True))
     source = "standard input" if path is None else "--url-file"
     try:
-        lines = parse_credentials(sys.stdin.read(FILE_BYTES_MAX)) if path is None else read_credentials(path)
+        lines = _lines_of_standard_input() if path is None else read_credentials(path)
     except (CredentialError, UnicodeError) as error:
         why = error if isinstance(error, CredentialError) else "is not UTF-8"
         raise CommandFailed(ExitCode.USAGE, f"no URL: {source} {why}") from None

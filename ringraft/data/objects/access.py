@@ -96,7 +96,10 @@ def _read(file: Path, profile: str) -> dict[str, str]:
     form = f"it needs the lines {KEY_ID} = … and {SECRET_KEY} = …"
     try:
         with file.open("rb") as opened:
-            text = opened.read(FILE_BYTES_MAX).decode("utf-8-sig")
+            data = opened.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise BadAccess(f"the store's credentials file {file} is larger than {FILE_BYTES_MAX} bytes; {form}")
+        text = data.decode("utf-8-sig")
         lines = (line.strip().removeprefix("export ") for line in text.splitlines())
         parser.read_string("\n".join((f"[{profile}]", *lines)))
     except OSError as error:

@@ -70,12 +70,19 @@ class MetricsReader:
         self.sample = Sample()
         self.first_error: str | None = None
         """The reason why the first ignored line was ignored."""
+        self._has_skipped_lines = False
 
     @property
     def warnings(self) -> list[str]:
         """The first fault of the metrics file, and that of the event files."""
         own = self.first_error and f"a line of RINGRAFT_METRICS_FILE is ignored: {self.first_error}"
-        return [text for text in (own, self._events and self._events.first_error) if text]
+        warnings = [text for text in (own, self._events and self._events.first_error) if text]
+        if self._has_skipped_lines:
+            warnings.append(
+                f"lines of RINGRAFT_METRICS_FILE are skipped, because over {BACKLOG_BYTES_MAX >> 20} MiB of them "
+                "waited to be read; write fewer"
+            )
+        return warnings
 
     def has_new_data(self, *, is_last: bool) -> bool:
         """Whether ``read`` may find new data. Quick enough for the event loop."""
@@ -133,6 +140,7 @@ class MetricsReader:
             for line in lines:
                 self._add_line(line)
             if size - file.tell() > BACKLOG_BYTES_MAX:
+                self._has_skipped_lines = True
                 file.seek(size - BACKLOG_BYTES_MAX)
                 file.readline(POINT_BYTES_MAX)
                 self._rest = b""

@@ -3,7 +3,7 @@
 import pytest
 
 from ringraft.config import ConfigError, load_settings
-from ringraft.data.objects.access import BadAccess, access_of
+from ringraft.data.objects.access import FILE_BYTES_MAX, BadAccess, access_of
 from ringraft.fleet.credentials import store_keys_of
 from ringraft.fleet.hosts import Cluster, Host, NodeEntry
 from ringraft.fleet.remote import HostFailed
@@ -73,3 +73,10 @@ def test_a_deployment_gives_the_credentials_to_voters_only(tmp_path, monkeypatch
     (tmp_path / "keys").write_text(*store_keys_of(voter, cluster, {}).values())
     on_host = access_of("s3://bucket/p", {}, None, None, tmp_path / "keys")
     assert on_host == access_of("s3://bucket/p", VARIABLES, None, None, None)
+
+
+def test_a_key_is_not_cut_short_at_the_limit_of_its_file(tmp_path):
+    keys = "\naws_access_key_id = f\naws_secret_access_key = whole"
+    (tmp_path / "keys").write_text(keys.rjust(FILE_BYTES_MAX + 2, "#"))
+    with pytest.raises(BadAccess, match="is larger than"):
+        access_of("s3://bucket", VARIABLES, None, None, tmp_path / "keys")

@@ -144,3 +144,13 @@ def test_many_tags_of_one_step_are_split_and_limited(tmp_path):
     found = points(reader := reader_of(tmp_path))
     assert len({name for point in found for name in point}) == 1 + tensorboard.TAGS_MAX
     assert ["at most 1000" in warning for warning in reader.warnings] == [True]
+
+
+def test_lines_that_are_skipped_to_catch_up_get_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.reporting.metrics.READ_BYTES", 100)
+    monkeypatch.setattr("ringraft.worker.reporting.metrics.BACKLOG_BYTES_MAX", 100)
+    (tmp_path / "metrics").write_text('{"loss": 1}\n' * 100)
+    reader = reader_of(tmp_path)
+    assert len(points(reader)) < 100
+    [warning] = reader.warnings
+    assert "are skipped" in warning
