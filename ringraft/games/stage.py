@@ -351,9 +351,12 @@ def _named_files(item: _Item) -> tuple[list[Path], list[str]]:
     if not wanted.keys() & inputs.keys():
         raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
     files = []
-    for path in (inputs[sha256] for sha256 in wanted if sha256 in inputs):
+    for sha256 in filter(inputs.__contains__, wanted):
+        path = inputs[sha256]
         if path.name == OVERFLOW_NAME:
-            files += unpack_overflow(path, Path(tempfile.mkdtemp(dir=item.run_dir)), path.stat().st_mtime_ns // 10**6)
+            directory = Path(tempfile.mkdtemp(dir=item.run_dir), sha256)
+            directory.mkdir()
+            files += unpack_overflow(path, directory, path.stat().st_mtime_ns // 10**6)
         else:
             files.append(path)
     return files, [sha256 for sha256 in wanted if sha256 not in inputs]

@@ -118,7 +118,7 @@ def test_training_gets_the_available_files_under_their_original_names(task):
     made = task("training", script, "{files_dir}", "{model}", "{files}", config={"files": [A, C, B, A], "model": B})
     result = run(made).result
     assert lines(made)[1:] == [str(made.inputs[sha256]) for sha256 in (B, A, B)]
-    assert sorted(lines(made, "dir")) == ["games-2.bin.gz:b", "games.bin.gz:a"]
+    assert sorted(lines(made, "dir")) == [f"games-{0xAAAAAAAAAAAA}.bin.gz:a", f"games-{0xBBBBBBBBBBBB}.bin.gz:b"]
     assert result["model"] == hashlib.sha256(b"net").hexdigest()
     assert (result["model_name"], result["files_missing"], result["loss"]) == ("m/net.pt", [C], 0.5)
 

@@ -167,16 +167,17 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
         found = toy.get("n1", f"/loop/status?id={name}&consistency=linearizable").body
         return found.get("state") in ("done", "failed") and found
 
-    assert "games-2.gz" in eventually(ended)["why"]
+    damaged = "games-1002000.gz"
+    assert damaged in eventually(ended)["why"]
     fix = eventually(lambda: [line for line in cli(toy, "status").stdout.splitlines() if "dataset exclude" in line])
     assert "several files" in cli(toy, "dataset", "exclude", "packed", "--file", "games.gz").stderr
-    ran = cli(toy, "dataset", "exclude", "packed", "--file", "games-2.gz")
+    ran = cli(toy, "dataset", "exclude", "packed", "--file", damaged)
     assert "excluded 2 games in 1 file" in ran.stderr and ran.stderr.split()[-1] in fix[0]
     answer(toy, "loop", "resume", name)
     assert eventually(ended)["state"] == "done"
     answer(toy, "data", "get", answer(toy, "dataset", "show", "packed")["trained"][-1], "--to", tmp_path / "model")
     assert sorted((tmp_path / "model").read_text().splitlines())[1:] == ["imported 0", "imported 1"]
-    assert "games-2.gz" in cli(toy, "dataset", "show", "packed").stdout
+    assert damaged in cli(toy, "dataset", "show", "packed").stdout
     assert answer(toy, "dataset", "exclude", "packed", "--file", "old.gz", "--dry-run")["changed"]["games"] == 2
 
     exported = answer(toy, "dataset", "export", "packed", "--to", tmp_path / "export")
@@ -185,7 +186,7 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
     copy, (*_, last) = answer(toy, "dataset", "show", "packed", "--name", "copy"), items_of(toy, "packed:copy")
     assert (copy["games"], copy["rows"], copy["files"]) == (6, 30, 3)
     assert (last["node"], last["generation"], last["version"]) == ("w1", 0, 1) and last["work_id"].startswith(name)
-    assert "included 2 games" in cli(toy, "dataset", "include", "packed", "--file", "games-2.gz").stderr
+    assert "included 2 games" in cli(toy, "dataset", "include", "packed", "--file", damaged).stderr
     said = cli(toy, "node", "distrust", "w1", "--since", "1h", "--dry-run").stderr
     assert "packed_2p: would exclude 2 games" in said and "generation 1 " in said
     try:

@@ -1,7 +1,7 @@
 """Finds the file of games that a training may have failed on, so that its error can name it by its SHA-256.
 
-A trainer knows a file only by its name. Many files may share that, and ``{files_dir}`` numbers them anew for each
-window. An error such as "Compressed file ended before the end-of-stream marker" names none.
+A trainer knows a file only by its name. Many files may share that, and ``{files_dir}`` numbers those. An error such as
+"Compressed file ended before the end-of-stream marker" names none.
 """
 
 from __future__ import annotations

@@ -12,12 +12,13 @@ import asyncio
 import contextlib
 import math
 import os
+import re
 import shutil
 import tarfile
 import threading
 import time
-from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,6 +48,10 @@ FOLLOWED_S: Final = 6 * 3600.0
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
+HASH_DIGITS: Final = 12
+"""A file without a time of play is numbered by this much of its SHA-256."""
+_PLACE: Final = re.compile(r"/(?:(?P<time_ms>\d+)-)?(?P<sha256>[0-9a-f]{64})(?:-\d+)?/(?:(?P<member>\d+)/)?[^/]+$")
+"""The end of the path of a training's file. A ``member`` was unpacked from an archive."""
 NO_GAMES: Final = (
     "{0} had no games when this training was added, or all are excluded: add selfplay first, import some, or see the "
     "exclusions with ringraft dataset show {0}"
@@ -194,17 +199,33 @@ class Windows:
             first = page["next"]
 
 
-def link_names(files: Iterable[Path]) -> Iterator[str]:
-    """The files' names in one directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``."""
-    numbers: dict[str, int] = {}
-    taken: set[str] = set()
+def link_names(files: Sequence[Path]) -> Iterator[str]:
+    """Yield the files' names in one directory. Each of several ``games.bin.gz`` becomes ``games-NUMBER.bin.gz``.
+
+    The number does not depend on the other files, because trainers hold games out by the name of their file.
+    """
+    uses = Counter(path.name for path in files)
+    taken = {name for name, count in uses.items() if count == 1}
     for path in files:
-        name, dot = path.name, (path.name + ".").index(".", 1)
-        while name in taken:
-            numbers[path.name] = numbers.get(path.name, 1) + 1
-            name = f"{path.name[:dot]}-{numbers[path.name]}{path.name[dot:]}"
-        taken.add(name)
+        name = path.name
+        if uses[name] > 1:
+            dot = (name + ".").index(".", 1)
+            stem, suffixes = f"{name[:dot]}-{_number_of(path)}", name[dot:]
+            name, copies = stem + suffixes, 1
+            while name in taken:
+                copies += 1
+                name = f"{stem}-{copies}{suffixes}"
+            taken.add(name)
         yield name
+
+
+def _number_of(path: Path) -> str:
+    """Return a window's file's time of play, so that the numbers give the order. Any other's comes from its hash."""
+    place = _PLACE.search(str(path))
+    if place is None:
+        return "1"
+    number = place["time_ms"] or str(int(place["sha256"][:HASH_DIGITS], 16))
+    return number if place["member"] is None else f"{number}-{place['member']}"
 
 
 def _steps(files: Files) -> Iterator[Files]:
