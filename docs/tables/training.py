@@ -8,7 +8,7 @@ from dataclasses import replace
 from docs.tables.render import fields, limits, size
 from ringraft.api.training import experiments, file_names, loops, plans
 from ringraft.archive import search
-from ringraft.base import bundle, rows
+from ringraft.base import bundle, pgn, rows
 from ringraft.base.schema import Field, Object
 from ringraft.cli.training import result_files
 from ringraft.duties.notify import delivery
@@ -120,8 +120,8 @@ MATCHES = {
     "Variants with such exclusions": f"{result_exclusion.VARIANTS_MAX}",
     "Names of a variant's models": f"{agent_name.NAMES_MAX:,}, in {agent_name.VARIANTS_MAX} variants",
     "A file for `elo import`": (
-        f"{result_files.RESULTS_MAX:,} games or {result_files.FILE_BYTES_MAX >> 20} MiB of PGN; "
-        f"{rows.ROWS_MAX:,} rows of CSV"
+        f"{result_files.RESULTS_MAX:,} games of PGN, each of {pgn.GAME_CHARS_MAX:,} characters; "
+        f"{rows.ROWS_MAX:,} rows or {rows.FILE_BYTES_MAX >> 20} MiB of CSV"
     ),
     "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
     "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",

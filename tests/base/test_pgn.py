@@ -1,8 +1,11 @@
 """PGN as programs write it."""
 
+from itertools import islice
+
 import pytest
 
 from ringraft.base import pgn
+from ringraft.base.pgn_spellings import spellings_of
 
 RUNNER = """[Event "Match"]
 [Round "1"]
@@ -29,8 +32,8 @@ GAMES = [
 ]
 
 
-def whole_games(data):
-    games = [game for game in pgn.read(pgn.decode(data)) if not game.is_cut_off]
+def whole_games(*chunks):
+    games = [game for game in pgn.read(pgn.decode(chunks)) if not game.is_cut_off]
     return [(game.tags["White"], game.tags["Black"], game.result, " ".join(game.moves)) for game in games]
 
 
@@ -49,8 +52,55 @@ def whole_games(data):
         RUNNER.replace('[Result "1-0"]\n', "").rstrip().encode(),
     ],
 )
-def test_the_forms_of_one_file_have_the_same_games(data):
+def test_the_forms_of_one_file_have_the_same_games(data, monkeypatch):
     assert whole_games(data) == GAMES
+    monkeypatch.setattr(pgn, "GAME_CHARS_MAX", 260)
+    for size in (4, 5, 7, 64):
+        assert whole_games(*(data[first : first + size] for first in range(0, len(data), size))) == GAMES
+
+
+def test_a_long_file_is_read_as_its_games_are_taken(monkeypatch):
+    monkeypatch.setattr(pgn, "GAME_CHARS_MAX", 300)
+    lines = iter((RUNNER * 100).splitlines(keepends=True))
+    games = list(islice(pgn.read(lines), 20))
+    assert [game.line for game in games] == [18 * copy + line for copy in range(10) for line in (1, 11)]
+    assert len(list(lines)) > 18 * 85
+    with pytest.raises(pgn.PgnError, match="line 11 has more than 300 characters"):
+        list(pgn.read(RUNNER.replace("1. d4", "1. d4\n" * 200).splitlines(keepends=True)))
+
+
+def test_a_game_that_was_cut_off_before_another_file_was_joined_does_not_count():
+    text = RUNNER.replace('[White "in a comment"]', "")
+    # After ";" the rest of the line is a comment, which takes the next game's first tag with it.
+    for size in range(text.index("} 1-0") + 5):
+        if not text.index(";") < size <= text.index("\n2. Nf3"):
+            assert whole_games((text + text[:size] + text).encode()) == GAMES * 2, size
+
+
+@pytest.mark.parametrize("ending", ['[Result "*"]\n\n1. e4 {No result} *', '[Result "?"]\n ', '[Result "?"]\n\n*'])
+def test_a_game_that_was_stopped_is_unfinished(ending):
+    stopped = f'[Event "Match"]\n[White "?"]\n[Black "?"]\n{ending}\n\n'
+    games = whole_games((RUNNER + stopped + RUNNER + stopped).encode())
+    assert [result for _, _, result, _ in games] == ["1-0", "1/2-1/2", "*"] * 2
+
+
+@pytest.mark.parametrize(
+    "moves",
+    [
+        "1. f3 {x} 1... e5 2. O-O e1=Q+",
+        "1.f3?? e5 $6 2.0-0!? 2...e1Q+ -+",
+        "1. f3$2 1. ... e5 e.p. (1... d5) 2. O-O 2… e1=Q+! ±",
+        "f3 e5 O-O e1=Q+",
+    ],
+)
+def test_the_standard_spelling_has_no_annotations_and_one_way_of_numbering(moves):
+    [game] = pgn.read([f'[White "a"]\n[Site ""]\n{moves} *'])
+    tags = {"Event": "?", "Site": "?", "Date": "????.??.??", "Round": "?", "White": "a"}
+    assert spellings_of(game.tags, game.moves)[0] == (tags, "1. f3 e5 2. O-O e1=Q+")
+
+
+def test_moves_that_are_numbers_are_kept():
+    assert spellings_of({}, "1. 4 3.4 2. 10-0 --".split())[0].moves == "1. 4 3.4 2. 10-0 --"
 
 
 def test_a_file_that_is_cut_anywhere_has_only_its_whole_games():
@@ -75,7 +125,7 @@ def test_a_tag_is_read_whether_its_program_escapes_or_not(written, name):
 
 def test_a_name_stays_one_tag():
     tags = {"White": 'a"] [Result "0-1', "Black": "b\\", "Result": "1-0"}
-    assert [game.tags for game in pgn.read(pgn.game_text(tags))] == [tags]
+    assert [game.tags for game in pgn.read([pgn.game_text(tags)])] == [tags]
 
 
 @pytest.mark.parametrize(

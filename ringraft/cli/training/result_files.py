@@ -6,23 +6,28 @@ import hashlib
 import math
 import re
 import sys
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from ringraft.base import pgn, player_name
-from ringraft.base.rows import BINARY, RowsError, as_argument, parse_rows
+from ringraft.base.pgn_spellings import spellings_of
+from ringraft.base.rows import BINARY, FILE_BYTES_MAX, RowsError, as_argument, parse_rows
 from ringraft.base.schema import shown
 from ringraft.cli.support.spreadsheet import without_guard
 from ringraft.state.training.match_counts import COUNTS, PLAYERS_MAX, SHARERS
 from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, POINTS_MAX
 
-FILE_BYTES_MAX: Final = 512 << 20
+CHUNK_BYTES: Final = 1 << 16
+"""PGN is read in such chunks. The first tells whether a file is PGN."""
 RESULTS_MAX: Final = 1_000_000
 """The state keeps each for ``queue.retention_s``, in about 70 bytes."""
 COUNT_OF_RESULT: Final = {pgn.WIN: "wins", pgn.DRAW: "draws", pgn.LOSS: "losses"}
@@ -69,7 +74,8 @@ class Entry:
     line: int
     fields: dict[str, Any]
     """As ``POST /elo/import`` takes them, without ``key``."""
-    fingerprint: str
+    fingerprints: tuple[bytes, ...]
+    """A SHA-256 for each spelling of the game, the standard one first. A row of a table has only one."""
     evidence: Evidence
 
     @property
@@ -87,17 +93,20 @@ class ResultFile:
     entries: list[Entry] = field(default_factory=list)
     names: dict[str, str] = field(default_factory=dict)
     """The names that an export has for its models, by hash."""
-    skipped: dict[str, list[int]] = field(default_factory=dict)
-    """By reason, the lines of the games that do not count."""
+    skipped: Counter[str] = field(default_factory=Counter)
+    """By reason, the number of games that do not count."""
+    first_skipped: dict[str, int] = field(default_factory=dict)
+    """By reason, the line of the first such game."""
     warnings: list[str] = field(default_factory=list)
     _players: dict[tuple[str, str], str] = field(default_factory=dict)
     """The agents by their text and label, which a file repeats for each game."""
 
     def skip(self, line: int, reason: str) -> None:
-        self.skipped.setdefault(reason, []).append(line)
+        self.skipped[reason] += 1
+        self.first_skipped.setdefault(reason, line)
 
-    def add(self, line: int, fields: dict[str, Any], details: object, evidence: Evidence) -> None:
-        """``details`` has all that tells these games from others with the same ``fields``. Raises RowsError."""
+    def add(self, line: int, fields: dict[str, Any], spellings: Sequence[object], evidence: Evidence) -> None:
+        """Each spelling has all that tells these games from others with the same ``fields``. Raises RowsError."""
         agents = _agents_in(fields)
         if not UNKNOWN_PLAYERS.isdisjoint(agents):
             self.skip(line, "a player has no name")
@@ -106,8 +115,9 @@ class ResultFile:
         elif len(self.entries) == RESULTS_MAX:
             raise RowsError(f"has more than {RESULTS_MAX:,} results; split it")
         else:
-            text = msgspec.json.encode([fields, details], order="sorted")
-            self.entries.append(Entry(line, fields, hashlib.sha256(text).hexdigest(), evidence))
+            texts = [msgspec.json.encode([fields, details], order="sorted") for details in spellings]
+            digests = {text: hashlib.sha256(text).digest() for text in set(texts)}
+            self.entries.append(Entry(line, fields, tuple(digests[text] for text in texts), evidence))
 
     def player(self, line: int, text: str, label: str = "") -> str:
         """Return the agent that ``text`` names, and note its ``label``. Raises RowsError."""
@@ -129,46 +139,40 @@ def read(path: str) -> ResultFile:
     """Read a file, or standard input for ``-``. Raises RowsError, with the file's name and the line."""
     file = ResultFile("standard input" if path == "-" else path)
     try:
-        data = _content(path)
-        start = pgn.decode(data[: 1 << 16])
-        is_pgn = path.lower().endswith(".pgn") or pgn.TAG_LINE.search(start) is not None
-        if is_pgn:
-            _read_pgn(data, file)
+        with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as stream:
+            start = stream.read(CHUNK_BYTES)
+            if _is_pgn(path, start):
+                _read_pgn(chain([start], iter(partial(stream.read, CHUNK_BYTES), b"")), file)
+                return file
+            data = start + stream.read(FILE_BYTES_MAX)
     except FileNotFoundError:
         raise RowsError(f"{file.name} is missing: no such file") from None
     except OSError as error:
         raise RowsError(f"{file.name}: cannot be read: {error.strerror}") from None
     except (pgn.PgnError, RowsError) as error:
         raise RowsError(f"{file.name}: {error}") from None
-    if not is_pgn:
-        table = parse_rows(data, file.name, commas="text")
-        file.warnings += table.warnings
-        try:
-            for line, row in zip(table.lines, table.rows, strict=True):
-                _add_row(file, line, _cells(line, row))
-        except RowsError as error:
-            raise RowsError(f"{file.name}: {error}") from None
+    table = parse_rows(data, file.name, commas="text")
+    file.warnings += table.warnings
+    try:
+        for line, row in zip(table.lines, table.rows, strict=True):
+            _add_row(file, line, _cells(line, row))
+    except RowsError as error:
+        raise RowsError(f"{file.name}: {error}") from None
     return file
 
 
-def _content(path: str) -> bytes:
-    if path == "-":
-        data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
-    else:
-        with Path(path).open("rb") as stream:
-            data = stream.read(FILE_BYTES_MAX + 1)
-    if len(data) > FILE_BYTES_MAX:
-        raise RowsError(f"is larger than {FILE_BYTES_MAX >> 20} MiB; split it")
+def _is_pgn(path: str, start: bytes) -> bool:
+    """Return whether a file that begins with ``start`` is PGN. Raises RowsError if it is not text."""
     for signature, kind in BINARY.items():
-        if data.startswith(signature):
+        if start.startswith(signature):
             raise RowsError(f"is {kind}; give it as plain PGN or CSV")
-    return data
+    return path.lower().endswith(".pgn") or pgn.TAG_LINE.search("".join(pgn.decode([start]))) is not None
 
 
-def _read_pgn(data: bytes, file: ResultFile) -> None:
-    for game in pgn.read(pgn.decode(data)):
+def _read_pgn(chunks: Iterable[bytes], file: ResultFile) -> None:
+    for game in pgn.read(pgn.decode(chunks)):
         if game.is_cut_off:
-            file.skip(game.line, "the file ends inside the game")
+            file.skip(game.line, "the game is cut off")
         elif (result := game.result) == pgn.UNFINISHED:
             file.skip(game.line, "the game is unfinished")
         else:
@@ -181,9 +185,8 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
     tags = game.tags
     fields: dict[str, Any] = {COUNT_OF_RESULT[result]: 1}
     for role, (side, agent_tag) in zip(("candidate", "opponent"), AGENT_TAGS.items(), strict=True):
-        if side not in tags:
-            raise RowsError(f'the game in line {game.line} has no tag {side}; add one such as [{side} "Stockfish 9"]')
-        fields[role] = file.player(game.line, tags.get(agent_tag, tags[side]), tags[side])
+        name = tags.get(side, "")  # fastchess leaves out a tag that has no value.
+        fields[role] = file.player(game.line, tags.get(agent_tag, name), name)
     if 0 < len(tags.get(KEY_TAG, "")) <= KEY_CHARS_MAX:
         fields["exported_key"] = tags[KEY_TAG]
     evidence = Evidence.NONE
@@ -191,7 +194,10 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
         evidence = Evidence.ID
     elif game.moves or any(name in tags for name in TIME_TAGS):
         evidence = Evidence.DETAILS
-    file.add(game.line, fields, [[tags.get(name) for name in IDENTIFYING_TAGS], " ".join(game.moves)], evidence)
+    spellings = [
+        [list(map(spelling.tags.get, IDENTIFYING_TAGS)), spelling.moves] for spelling in spellings_of(tags, game.moves)
+    ]
+    file.add(game.line, fields, spellings, evidence)
 
 
 @lru_cache(maxsize=1024)
@@ -231,10 +237,10 @@ def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
     if 0 < len(cells.get("key", "")) <= KEY_CHARS_MAX:
         fields["exported_key"] = cells["key"]
     if ids := [cells[column] for column in ID_COLUMNS if cells.get(column)]:
-        file.add(line, fields, [ids, [cells.get(column, "") for column in IDENTIFYING_COLUMNS]], Evidence.ID)
+        file.add(line, fields, [[ids, [cells.get(column, "") for column in IDENTIFYING_COLUMNS]]], Evidence.ID)
     else:
         others = sorted((column, text) for column, text in cells.items() if text and column not in READ_COLUMNS)
-        file.add(line, fields, others, Evidence.NONE)
+        file.add(line, fields, [others], Evidence.NONE)
 
 
 def _outcome(line: int, cells: Mapping[str, str]) -> dict[str, Any]:

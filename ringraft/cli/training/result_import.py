@@ -3,18 +3,23 @@
 A game with an id, moves or a time has the same key in every file. A bare result says too little for that: two files
 with ``A,B,1-0`` need not have the same game. So its key is a hash of all bare results up to it, and an import's id is
 that of its last one. A file then shares results only with the imports that it repeats or continues.
+
+A new game gets the key of its standard spelling (``base.pgn_spellings``). Release 0.6 derived keys from a file's own
+spelling, so the cluster is also asked for the keys of the other spellings.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from ringraft.base.rows import RowsError
+from ringraft.base.schema import shown
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, plural, print_ids, render
 from ringraft.cli.support.reasons import warn
@@ -29,14 +34,8 @@ AT_ONCE: Final = 4
 ID_DIGITS: Final = 12
 SUFFIX_DIGITS: Final = 4
 """They tell apart the imports that have the same bare results."""
-
-
-@dataclass(slots=True)
-class Keyed:
-    """A file's results by key, in the file's order."""
-
-    import_id: str
-    entries: dict[str, Entry]
+CASE_WARNINGS_MAX: Final = 5
+_MODEL: Final = re.compile(r"[0-9a-f]{64}(@\d+)?")
 
 
 @dataclass(slots=True)
@@ -50,6 +49,10 @@ class Answers:
     excluded: set[str] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
 
+    def counts(self, key: str) -> bool:
+        """Return whether the cluster has the result, from an import that is not excluded."""
+        return key in self.known and self.known[key] not in self.excluded
+
 
 def _hashed(*parts: object) -> str:
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:KEY_DIGITS]
@@ -59,23 +62,34 @@ def _id_of(key: str) -> str:
     return ID_PREFIX + key[:ID_DIGITS]
 
 
-def with_keys(entries: Sequence[Entry], scope: str, branch: str = "") -> Keyed:
-    """Another ``scope`` gives all results other keys, and another ``branch`` the bare ones."""
-    keyed: dict[str, Entry] = {}
-    copies = Counter[str]()
+def _keys_of(entries: Iterable[Entry], scope: str, spelling: int, branch: str = "") -> list[str]:
+    """Return each entry's key. Another ``scope`` gives all results other keys, and another ``branch`` the bare ones."""
+    keys = []
+    copies = Counter[bytes]()
     last_bare = ""
     for entry in entries:
+        fingerprint = entry.fingerprints[spelling]
         if entry.evidence is Evidence.NONE:
-            key = last_bare = _hashed(scope, branch, last_bare, entry.fingerprint)
+            last_bare = _hashed(scope, branch, last_bare, fingerprint.hex())
+            keys.append(last_bare)
         else:
-            copies[entry.fingerprint] += entry.evidence is Evidence.DETAILS
-            key = _hashed(scope, entry.fingerprint, copies[entry.fingerprint])
-        keyed.setdefault(key, entry)
+            copies[fingerprint] += entry.evidence is Evidence.DETAILS
+            keys.append(_hashed(scope, fingerprint.hex(), copies[fingerprint]))
+    return keys
+
+
+def _distinct_spellings(entries: Sequence[Entry]) -> list[int]:
+    """Return the numbers of the spellings that give these entries other keys than each earlier one does."""
+    columns = list(zip(*(entry.fingerprints for entry in entries), strict=True))
+    return [spelling for spelling, column in enumerate(columns) if column not in columns[:spelling]]
+
+
+def _import_id(keyed: dict[str, Entry]) -> str:
+    bare = [key for key, entry in keyed.items() if entry.evidence is Evidence.NONE]
     of_all = _hashed(*keyed)
-    import_id = _id_of(last_bare or of_all)
-    if last_bare and copies:
-        import_id += of_all[:SUFFIX_DIGITS]
-    return Keyed(import_id, keyed)
+    if not bare:
+        return _id_of(of_all)
+    return _id_of(bare[-1]) + (of_all[:SUFFIX_DIGITS] if len(bare) < len(keyed) else "")
 
 
 class Parting(NamedTuple):
@@ -86,16 +100,16 @@ class Parting(NamedTuple):
     earlier_id: str
 
 
-def find_parting(keyed: Keyed, known: dict[str, str]) -> Parting | None:
-    """Return None if the file is new, or repeats or continues an earlier one."""
-    bare = [key for key, entry in keyed.entries.items() if entry.evidence is Evidence.NONE]
+def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> Parting | None:
+    """Return None if a file's bare results are new, or repeat or continue those of an earlier one."""
+    bare = list(keyed)
     shared = max((number for number, key in enumerate(bare, 1) if key in known), default=0)
     if shared in (0, len(bare)):
         return None
     earlier_id = known[bare[shared - 1]]
     if earlier_id[: len(ID_PREFIX) + ID_DIGITS] in map(_id_of, bare):
         return None
-    return Parting(bare[shared], keyed.entries[bare[shared]].line, earlier_id)
+    return Parting(bare[shared], keyed[bare[shared]].line, earlier_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +119,10 @@ class Sender:
     file: ResultFile
     scope: str
     progress: Callable[[int, int], None]
+
+    async def look_up(self, entries: dict[str, Entry]) -> Answers:
+        """Check results, and return which of them the cluster has."""
+        return await self.send(_id_of(_hashed()), entries, dry_run=True)
 
     async def send(self, import_id: str, entries: dict[str, Entry], *, done: int = 0, **fields: Any) -> Answers:
         """Send results in batches. The progress bar has ``done`` results before them."""
@@ -156,20 +174,99 @@ def _raise_with_line(error: ApiError, file: ResultFile, batch: Sequence[Entry]) 
                 raise CommandFailed(ExitCode.ERROR, f"{where}: {name} {fault['message']}") from None
 
 
+@dataclass(slots=True)
+class Lookup:
+    """The keys of some entries, in their order, and what the cluster has under them."""
+
+    keys: list[str] = field(default_factory=list)
+    answers: Answers = field(default_factory=Answers)
+    branch: Parting | None = None
+
+
+async def _look_up_bare(sender: Sender, entries: Sequence[Entry]) -> Lookup:
+    """Bare results share one spelling, as each key depends on the last. It is that of which the cluster has most."""
+    best = Lookup()
+    for spelling in _distinct_spellings(entries):
+        branch: Parting | None = None
+        while True:
+            keys = _keys_of(entries, sender.scope, spelling, branch.key if branch else "")
+            keyed = dict(zip(keys, entries, strict=True))
+            answers = await sender.look_up(keyed)
+            if (parting := find_parting(keyed, answers.known)) is None:
+                break
+            branch = parting
+        if not best.keys or len(answers.known) > len(best.answers.known):
+            best = Lookup(keys, answers, branch)
+    return best
+
+
+async def _look_up_detailed(sender: Sender, entries: Sequence[Entry]) -> Lookup:
+    """Each game gets a key under which it counts, else one under which it is excluded, else its standard key."""
+    standard_keys = _keys_of(entries, sender.scope, 0)
+    answers = await sender.look_up(dict(zip(standard_keys, entries, strict=True)))
+    chosen_keys = {key: key for key in standard_keys}
+    for spelling in _distinct_spellings(entries)[1:]:
+        keys = _keys_of(entries, sender.scope, spelling)
+        open_games = [
+            (standard_key, key, entry)
+            for standard_key, key, entry in zip(standard_keys, keys, entries, strict=True)
+            if key != standard_key and not answers.counts(chosen_keys[standard_key])
+        ]
+        spelled = await sender.look_up({key: entry for _, key, entry in open_games})
+        answers.known |= spelled.known
+        answers.excluded |= spelled.excluded
+        for standard_key, key, _ in open_games:
+            if spelled.counts(key) or (key in spelled.known and chosen_keys[standard_key] not in answers.known):
+                chosen_keys[standard_key] = key
+    return Lookup([chosen_keys[key] for key in standard_keys], answers)
+
+
+async def _look_up(sender: Sender) -> tuple[dict[str, Entry], Answers, Parting | None]:
+    """Return the file's results by key, what the cluster has of them, and where they part from an earlier import."""
+    entries = sender.file.entries
+    bare = await _look_up_bare(sender, [entry for entry in entries if entry.evidence is Evidence.NONE])
+    detailed = await _look_up_detailed(sender, [entry for entry in entries if entry.evidence is not Evidence.NONE])
+    bare_keys, detailed_keys = iter(bare.keys), iter(detailed.keys)
+    keyed: dict[str, Entry] = {}
+    for entry in entries:
+        keyed.setdefault(next(bare_keys if entry.evidence is Evidence.NONE else detailed_keys), entry)
+    answers = Answers(bare.answers.variant or detailed.answers.variant)
+    answers.known = {
+        key: work_id for key, work_id in (bare.answers.known | detailed.answers.known).items() if key in keyed
+    }
+    answers.excluded = (bare.answers.excluded | detailed.answers.excluded).intersection(answers.known.values())
+    return keyed, answers, bare.branch
+
+
+async def _case_warnings(sender: Sender, variant: str) -> list[str]:
+    """Return warnings of players whose names differ only in case from another in the file or in the ratings."""
+    names = {agent for entry in sender.file.entries for agent in entry.agents if not _MODEL.fullmatch(agent.lower())}
+    spellings: dict[str, set[str]] = {}
+    for name in names:
+        spellings.setdefault(name.casefold(), set()).add(name)
+    for row in await sender.ratings.all(variant):
+        name = row.get("name") or row["agent"]
+        if name.casefold() in spellings:
+            spellings[name.casefold()].add(name)
+    clashes = sorted(sorted(group) for group in spellings.values() if len(group) > 1)
+    warnings = [
+        f"{sender.file.name}: {' and '.join(map(shown, group))} differ only in case, and are rated as "
+        "different players; if they are the same, use one spelling"
+        for group in clashes[:CASE_WARNINGS_MAX]
+    ]
+    if len(clashes) > CASE_WARNINGS_MAX:
+        warnings.append(f"{sender.file.name}: {len(clashes):,} names in all have such a twin")
+    return warnings
+
+
 async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, Any]:
     """Check all results first, so that a file with a fault adds none. Then send the new ones."""
     file = sender.file
-    branch: Parting | None = None
-    while True:
-        keyed = with_keys(file.entries, sender.scope, branch.key if branch else "")
-        before = await sender.send(keyed.import_id, keyed.entries, dry_run=True)
-        if (parting := find_parting(keyed, before.known)) is None:
-            break
-        branch = parting
+    keyed, before, branch = await _look_up(sender)
     is_again = is_again and bool(before.excluded)
     counted = {key for key, work_id in before.known.items() if not (is_again and work_id in before.excluded)}
-    new = {key: entry for key, entry in keyed.entries.items() if key not in counted}
-    import_id, warnings = None, [*file.warnings, *_skipped_texts(file)]
+    new = {key: entry for key, entry in keyed.items() if key not in counted}
+    import_id, warnings = None, [*file.warnings, *_skipped_texts(file), *await _case_warnings(sender, before.variant)]
     if branch and not before.known:
         warnings.append(
             f"{file.name}: it begins like {branch.earlier_id}, but line {branch.line} differs, so all its games count "
@@ -177,7 +274,7 @@ async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, 
         )
     if new and not is_dry:
         again = _hashed(*sorted(before.excluded))[:SUFFIX_DIGITS] if is_again else None
-        added = await sender.send(keyed.import_id, new, done=len(counted), again=again)
+        added = await sender.send(_import_id(keyed), new, done=len(counted), again=again)
         import_id = added.import_id
         warnings += added.warnings
     if before.excluded and not is_again:
@@ -189,19 +286,20 @@ async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, 
         "config": before.variant,
         "id": import_id,
         "games": sum(entry.games for entry in new.values()),
-        "known_games": sum(keyed.entries[key].games for key in counted),
+        "known_games": sum(keyed[key].games for key in counted),
         "known_from": sorted({before.known[key] for key in counted}),
-        "skipped": sum(map(len, file.skipped.values())),
+        "skipped": file.skipped.total(),
         "dry_run": is_dry,
         "warnings": warnings,
     }
 
 
 def _skipped_texts(file: ResultFile) -> list[str]:
-    return [
-        f"{file.name}: line {lines[0]} is skipped{f', and {len(lines) - 1} more' if lines[1:] else ''}: {reason}"
-        for reason, lines in file.skipped.items()
-    ]
+    texts = []
+    for reason, count in file.skipped.items():
+        more = f", and {count - 1} more" if count > 1 else ""
+        texts.append(f"{file.name}: line {file.first_skipped[reason]} is skipped{more}: {reason}")
+    return texts
 
 
 def _summary(done: dict[str, Any]) -> str:

@@ -1,6 +1,7 @@
 """``ringraft elo import``, ``export`` and ``name`` against a real node. Each test has a variant of its own."""
 
 import csv
+import hashlib
 import io
 import itertools
 import json
@@ -60,6 +61,61 @@ def test_games_with_moves_count_once_in_whichever_file(variant):
     assert variant.load(first + game())["games"] == 1
     assert variant.load(first, "--id", "second machine")["games"] == 3
     assert variant.board()["Stockfish 9"] == (6, 0, 2)
+
+
+FEN = '[FEN "4k3/8/8/8/8/8/8/R3K3 b - - 0 9"]\n'
+SAVED_AGAIN = '[Event "?"]\n[Site "?"]\n[Date "????.??.??"]\n[Round "?"]\n'
+
+
+def import_as_release_6(variant, monkeypatch, tags, moves):
+    """Import a win of Stockfish 9 under the key that release 0.6 derives from the file's own spelling."""
+    values = dict(re.findall(r'\[(\w+) "(.*)"', tags))
+    names = "Event Site Date Round FEN ResultKey GameId GameStartTime GameEndTime UTCTime".split()
+    fields = {"candidate": "Stockfish 9", "opponent": "random", "wins": 1}
+    text = json.dumps([fields, [[values.get(name) for name in names], moves]], separators=(",", ":"))
+    fingerprint = hashlib.sha256(text.encode()).hexdigest()
+    parts = ("", fingerprint, int("GameId" not in values)) if moves else ("", "", "", fingerprint)
+    with monkeypatch.context() as patch:
+        key = hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+        patch.setattr(result_import, "_keys_of", lambda entries, *_: [key] * len(entries))
+        return variant.load(tags + game(moves=moves))
+
+
+@pytest.mark.parametrize("release", [6, 7])
+@pytest.mark.parametrize(
+    ("tags", "moves", "saved_moves"),
+    [
+        (SAVED_AGAIN, "1. f3 e5", "1. f3 { x } 1... e5 $6"),
+        ('[GameId "7"]\n', "1.f3 e5", "1. f3?? e5"),
+        (SAVED_AGAIN + FEN, "1... Kd7 2. Ra7+", "9... Kd7 { x } 10. Ra7+"),
+        (SAVED_AGAIN, "1. f3 e5 2. g4 Qh4", "1. f3 e5 2. g4 Qh4#"),
+        ("", "1. f3?! 1... e5", "1. f3?! {x} 1... e5"),
+        ("", "", ""),
+    ],
+)
+def test_a_game_is_known_in_a_file_that_was_saved_again(variant, monkeypatch, release, tags, moves, saved_moves):
+    first = tags + game(moves=moves)
+    done = import_as_release_6(variant, monkeypatch, tags, moves) if release == 6 else variant.load(first)
+    saved_tags = tags if SAVED_AGAIN in tags or "?!" in moves else SAVED_AGAIN + tags
+    saved = saved_tags + game(moves=saved_moves)
+    assert [variant.load(text)["known_from"] for text in (first, saved)] == [[done["id"]]] * 2
+    assert variant.load(saved + saved_tags + game(moves="1. c4" if moves else ""))["games"] == 1
+    assert variant.board()["Stockfish 9"] == (2, 0, 0)
+
+
+def test_an_excluded_game_of_release_6_comes_back_once(variant, monkeypatch):
+    variant.elo("exclude", "--item", import_as_release_6(variant, monkeypatch, "", "1.e4 e5")["id"])
+    assert [variant.load(game(), *flags)["games"] for flags in ([], ["--again"], ["--again"], [])] == [0, 1, 0, 0]
+    assert variant.board()["Stockfish 9"] == (1, 0, 0)
+
+
+def test_nameless_games_are_skipped_and_names_that_differ_in_case_get_a_warning(variant):
+    nameless = game(white="?") + game().replace('[Black "random"]\n', "")
+    done = variant.load(nameless + game() + game(white="stockfish 9"))
+    assert (done["games"], done["skipped"]) == (2, 2)
+    assert "no name" in done["warnings"][0] and re.search("Stockfish 9. and .stockfish 9. differ", done["warnings"][1])
+    [warning] = variant.load(game("a", "Random"))["warnings"]
+    assert re.search("Random. and .random. differ only in case", warning)
 
 
 def test_bare_results_count_once_only_in_a_file_that_repeats_or_continues_another(variant):
