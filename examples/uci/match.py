@@ -56,21 +56,12 @@ def opening_of(pair: int, seed: int) -> chess.Board:
             return board
 
 
-def outcome_of(board: chess.Board) -> chess.Outcome | None:
-    """Return how the game has ended, if it has. A draw needs a repetition or fifty moves that are on the board."""
-    outcome = board.outcome()
-    if outcome is None and board.is_repetition(3):
-        return chess.Outcome(chess.Termination.THREEFOLD_REPETITION, winner=None)
-    if outcome is None and board.is_fifty_moves():
-        return chess.Outcome(chess.Termination.FIFTY_MOVES, winner=None)
-    return outcome
-
-
 def play(
     white: chess.engine.SimpleEngine, black: chess.engine.SimpleEngine, opening: chess.Board, nodes: int
 ) -> chess.Board:
     board, game = opening.copy(), object()  # A new game object makes python-chess send ucinewgame.
-    while outcome_of(board) is None and board.ply() < PLIES_MAX:
+    # UCI engines cannot claim a draw, so only a fivefold repetition or 75 moves without progress end a game as one.
+    while not board.is_game_over() and board.ply() < PLIES_MAX:
         engine = white if board.turn == chess.WHITE else black
         board.push(engine.play(board, chess.engine.Limit(nodes=nodes), game=game).move)
     return board
@@ -105,7 +96,7 @@ def main() -> None:
             colour, order = (chess.WHITE, 1) if number % 2 == 0 else (chess.BLACK, -1)
             board = play(*[first, second][::order], opening_of(number // 2, args.seed), args.nodes)
             played.add((colour, *board.move_stack))
-            outcome = outcome_of(board)
+            outcome = board.outcome()
             winner = outcome.winner if outcome else None
             counts["draws" if winner is None else "wins" if winner == colour else "losses"] += 1
             white, black = args.names[::order]

@@ -119,10 +119,10 @@ def test_chess_openings_do_not_repeat_across_items():
     ("line", "ending"),
     [
         ("f3 e5 g4 Nh6 Nc3 Ng8 Nb1 Nh6 Nc3 Ng8 Nb1 Qh4#", "12 0-1"),
-        ("Nf3 Nf6 Ng1 Ng8 Nf3 Nf6 Ng1 Ng8 e4", "8 1/2-1/2"),
+        ("Nf3 Nf6 Ng1 Ng8 " * 5, "16 1/2-1/2"),
     ],
 )
-def test_a_chess_game_is_drawn_only_by_a_repetition_that_was_played(line, ending):
+def test_a_chess_game_is_not_drawn_by_a_claim_that_nobody_made(line, ending):
     need_module("chess")
     code = f"""
 import chess, match, types
@@ -131,7 +131,7 @@ def play(board, *_, **__):
     return types.SimpleNamespace(move=board.parse_san(moves[board.ply()]))
 engine = types.SimpleNamespace(play=play)
 board = match.play(engine, engine, chess.Board(), 1)
-print(board.ply(), match.outcome_of(board).result())
+print(board.ply(), board.result())
 """
     assert output_of("uci", "-c", code).strip() == ending
 
