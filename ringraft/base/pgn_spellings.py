@@ -43,6 +43,7 @@ def spellings_of(tags: Mapping[str, str], words: Sequence[str]) -> list[Spelling
         Spelling(tags, " ".join(words)),
         Spelling(given_tags, standard),
         Spelling(all_tags, from_one),  # As cutechess numbers the moves after a FEN.
+        Spelling(all_tags, _all_numbered(moves, first_number, is_black_first=is_black_first)),
         Spelling(all_tags, without_spaces),
         Spelling(given_tags, without_spaces),
         Spelling(all_tags, standard.replace("+", "").replace("#", "")),
@@ -67,3 +68,9 @@ def _numbered(moves: Sequence[str], first_number: int, *, is_black_first: bool) 
     if words and is_black_first:
         words[0] = f"{first_number}... {words[0]}"
     return " ".join(words)
+
+
+def _all_numbered(moves: Sequence[str], first_number: int, *, is_black_first: bool) -> str:
+    """Return ``1. e4 1... e5``, as python-chess numbers moves that each have a comment."""
+    plies = enumerate(moves, 2 * first_number + is_black_first)
+    return " ".join([f"{ply // 2}... {move}" if ply % 2 else f"{ply // 2}. {move}" for ply, move in plies])

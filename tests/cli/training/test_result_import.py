@@ -86,6 +86,7 @@ def import_as_release_6(variant, monkeypatch, tags, moves):
     ("tags", "moves", "saved_moves"),
     [
         (SAVED_AGAIN, "1. f3 e5", "1. f3 { x } 1... e5 $6"),
+        (SAVED_AGAIN, "1. f3 1... e5 2. g4", "1. f3 e5 2. g4"),
         ('[GameId "7"]\n', "1.f3 e5", "1. f3?? e5"),
         (SAVED_AGAIN + FEN, "1... Kd7 2. Ra7+", "9... Kd7 { x } 10. Ra7+"),
         (SAVED_AGAIN, "1. f3 e5 2. g4 Qh4", "1. f3 e5 2. g4 Qh4#"),
