@@ -14,6 +14,8 @@ UNKNOWN_TAGS: Final = {"Event": "?", "Site": "?", "Date": "????.??.??", "Round":
 _CASTLING_WITH_ZEROS: Final = re.compile(r"(?<=[ .])0-0(?:-0)?(?![\w-])")
 _MOVE_NUMBER: Final = re.compile(r" (?:\d*+[.…]++(?!\d) ?)++")
 _ANNOTATION: Final = re.compile(r"\$\d+|[!?±∓⩲⩱∞]|e\.p\.| (?:\+/?[-=]|[-=]/?\+|=)(?= )")
+_ANNOTATION_SIGNS: Final = (*"$!?±∓⩲⩱∞", "e.p.", " +", " -", " =")
+"""Most games have none of these, and looking for them is much faster than the pattern."""
 _PROMOTION_WITHOUT_SIGN: Final = re.compile(r"[QRBN](?<=[a-h][18].)(?=[+# ])")
 _FEN_TURN: Final = re.compile(r"\S+ ([wb])(?: .* ([0-9]{1,6}))?")
 
@@ -56,7 +58,9 @@ def _plain_moves(words: Sequence[str]) -> list[str]:
     text = f" {' '.join(words)} "
     if "0-0" in text:
         text = _CASTLING_WITH_ZEROS.sub(lambda castling: castling[0].replace("0", "O"), text)
-    text = _MOVE_NUMBER.sub(" ", _ANNOTATION.sub(" ", text))
+    if any(sign in text for sign in _ANNOTATION_SIGNS):
+        text = _ANNOTATION.sub(" ", text)
+    text = _MOVE_NUMBER.sub(" ", text)
     return _PROMOTION_WITHOUT_SIGN.sub(r"=\g<0>", text).split()
 
 

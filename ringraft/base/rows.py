@@ -12,6 +12,7 @@ import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -220,31 +221,43 @@ def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[i
         header = next(csv.reader([delimiter.join(header)], delimiter=delimiter, skipinitialspace=True))
     if declared:
         top += [cells for _, cells in _records(declared[0], delimiter)]
-    rows = _all_rows(_body_rows(body, (header_line, header), top, delimiter))
+    rows = _all_rows(_body_rows(body, (header_line, header), top, delimiter, table))
     _read_commas(rows, delimiter, commas)
     table.warnings += _odd_rows(rows)
     yield from rows
 
 
 def _body_rows(
-    body: Iterator[Record], header: Record, top: list[list[str]], delimiter: str
+    body: Iterator[Record], header: Record, top: list[list[str]], delimiter: str, table: Rows
 ) -> Iterator[tuple[int, dict[str, str]]]:
     """Yield the rows below the header, but no comment, and none of the ``top`` lines, which joined files repeat."""
     header_line, headings = header
     names = _names(header_line, headings)
     is_padded = any(cell.endswith(" ") for cell in headings[:-1])
     repeated = [names, *([cell.strip() for cell in cells] for cells in top)]
-    sorted_names = sorted(names)
+    plain_names = list(map(plain_heading, names))
     for line, cells in body:
         stripped = [cell.strip() for cell in cells]
         if stripped in repeated or (cells[0].startswith("#") and len(cells) < len(names)):
             continue
-        if sorted(stripped) == sorted_names:
+        may_be_header = len(names) > 1 and plain_heading(cells[0]) in plain_names
+        plain_cells = list(map(plain_heading, cells)) if may_be_header else []
+        if plain_cells == plain_names:
+            table.warnings.append(f"line {line} is ignored, because it repeats the header in another spelling")
+            repeated.append(stripped)
+        elif sorted(plain_cells) == sorted(plain_names):
             raise RowsError(
                 f"line {line} is a header with the columns of line {header_line} in another order; "
                 "give the joined files one order of columns"
             )
-        yield line, _row(line, stripped if is_padded else cells, names, delimiter, header_line)
+        else:
+            yield line, _row(line, stripped if is_padded else cells, names, delimiter, header_line)
+
+
+@lru_cache(maxsize=1024)
+def plain_heading(heading: str) -> str:
+    """Return one spelling for ``Player 1``, ``player_1`` and the like."""
+    return re.sub(r"[\s_-]", "", heading.lower())
 
 
 def _is_header(comment: str, rest: str) -> bool:

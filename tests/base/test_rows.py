@@ -120,6 +120,12 @@ def test_joined_files_are_read_whole_or_refused(tmp_path, monkeypatch, top):
         read(tmp_path, part * 100 + "5,6\n")
 
 
+def test_a_header_in_another_spelling_is_ignored_with_a_warning(tmp_path):
+    rows, table = read(tmp_path, CLEAN.replace("0.1\n", "0.1\nName,LR\n"))
+    assert rows == ROWS and "line 3 is ignored" in table.warnings[0]
+    assert read(tmp_path, "a\nA\n")[0] == [{"a": "A"}]
+
+
 def test_joined_files_with_their_columns_in_different_orders_are_refused(tmp_path):
     with pytest.raises(RowsError, match=r"line 3 is a header .* another order"):
         read(tmp_path, "a,b\n1,2\nb,a\n2,1\n")

@@ -6,12 +6,14 @@ import hashlib
 import math
 import re
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
+from datetime import date, timedelta
 from enum import Enum, auto
-from functools import lru_cache, partial
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +22,7 @@ import msgspec
 
 from ringraft.base import pgn, player_name
 from ringraft.base.pgn_spellings import spellings_of
-from ringraft.base.rows import BINARY, FILE_BYTES_MAX, RowsError, as_argument, parse_rows
+from ringraft.base.rows import BINARY, FILE_BYTES_MAX, RowsError, as_argument, parse_rows, plain_heading
 from ringraft.base.schema import shown
 from ringraft.cli.support.spreadsheet import without_guard
 from ringraft.state.training.match_counts import COUNTS, PLAYERS_MAX, SHARERS
@@ -50,6 +52,12 @@ IDENTIFYING_TAGS: Final = ("Event", "Site", "Date", "Round", "FEN", *ID_TAGS, *T
 """Programs that annotate games add other tags, which therefore do not tell games apart."""
 IDENTIFYING_COLUMNS: Final = tuple(name.lower() for name in IDENTIFYING_TAGS)
 """Many programs number the games of each match from 1, so an id alone does not tell games apart."""
+DATE_FORMS: Final = (
+    *("%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d.%m.%y", "%d/%m/%Y", "%d/%m/%y", "%m/%d/%Y", "%m/%d/%y"),
+    *("%d-%m-%Y", "%d-%b-%Y", "%d-%b-%y", "%d %b %Y", "%d %B %Y", "%b %d, %Y", "%B %d, %Y"),
+)
+SERIAL_START, SERIAL_DIGITS = date(1899, 12, 30), 5
+"""A spreadsheet may also save a date as the number of days since then."""
 UNKNOWN_PLAYERS: Final = frozenset({"", "?"})
 
 
@@ -75,7 +83,7 @@ class Entry:
     fields: dict[str, Any]
     """As ``POST /elo/import`` takes them, without ``key``."""
     fingerprints: tuple[bytes, ...]
-    """A SHA-256 for each spelling of the game, the standard one first. A row of a table has only one."""
+    """A SHA-256 for each spelling of the game. A new game is stored under the first."""
     evidence: Evidence
 
     @property
@@ -153,9 +161,10 @@ def read(path: str) -> ResultFile:
         raise RowsError(f"{file.name}: {error}") from None
     table = parse_rows(data, file.name, commas="text")
     file.warnings += table.warnings
+    iso_dates = _iso_dates(file, table.rows)
     try:
         for line, row in zip(table.lines, table.rows, strict=True):
-            _add_row(file, line, _cells(line, row))
+            _add_row(file, line, _cells(line, row), iso_dates)
     except RowsError as error:
         raise RowsError(f"{file.name}: {error}") from None
     return file
@@ -200,23 +209,37 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
     file.add(game.line, fields, spellings, evidence)
 
 
-@lru_cache(maxsize=1024)
-def _column(heading: str) -> str:
-    return re.sub(r"[\s_-]", "", heading.lower())
+def _iso_dates(file: ResultFile, rows: Iterable[Mapping[str, Any]]) -> dict[str, str]:
+    """Return each date of a table as ``2026-01-31``, by its text. Empty if their form is unknown or ambiguous."""
+    texts = {as_argument(value).strip() for row in rows for name, value in row.items() if plain_heading(name) == "date"}
+    readings = []
+    for form in DATE_FORMS:
+        with suppress(ValueError):
+            readings.append({text: date(*time.strptime(text, form)[:3]).isoformat() for text in texts - {""}})
+    with suppress(ValueError):
+        if all(len(text) == SERIAL_DIGITS for text in texts - {""}):
+            readings.append({text: (SERIAL_START + timedelta(int(text))).isoformat() for text in texts - {""}})
+    if any(reading != readings[0] for reading in readings):
+        file.warnings.append(
+            f"{file.name}: its dates may have the day or the month first, so a game that was imported with its date "
+            "in another form counts again; write dates as 2026-01-31"
+        )
+        return {}
+    return readings[0] if readings else {}
 
 
 def _cells(line: int, row: Mapping[str, Any]) -> dict[str, str]:
     """Return a row's cells. ``Player 1`` and ``player_1`` are the same column."""
     cells: dict[str, str] = {}
     for heading, value in row.items():
-        column = _column(heading)
+        column = plain_heading(heading)
         if column in cells:
             raise RowsError(f"line {line} has the column {shown(heading)} twice, in two spellings; remove one")
         cells[column] = without_guard(as_argument(value).strip())
     return cells
 
 
-def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
+def _add_row(file: ResultFile, line: int, cells: Mapping[str, str], iso_dates: Mapping[str, str]) -> None:
     def player(column: str) -> str:
         return file.player(line, cells[column], cells.get(f"{column}name", ""))
 
@@ -236,11 +259,18 @@ def _add_row(file: ResultFile, line: int, cells: Mapping[str, str]) -> None:
         fields = {"candidate": player(pair[0]), "opponent": player(pair[1]), **outcome}
     if 0 < len(cells.get("key", "")) <= KEY_CHARS_MAX:
         fields["exported_key"] = cells["key"]
+    spellings = [cells]
+    if iso_dates:
+        spellings.append({**cells, "date": iso_dates.get(cells.get("date", ""), "")})
+    evidence = Evidence.ID if any(map(cells.get, ID_COLUMNS)) else Evidence.NONE
+    file.add(line, fields, list(map(_details, spellings)), evidence)
+
+
+def _details(cells: Mapping[str, str]) -> object:
+    """Return what tells a row from others with the same players and outcome."""
     if ids := [cells[column] for column in ID_COLUMNS if cells.get(column)]:
-        file.add(line, fields, [[ids, [cells.get(column, "") for column in IDENTIFYING_COLUMNS]]], Evidence.ID)
-    else:
-        others = sorted((column, text) for column, text in cells.items() if text and column not in READ_COLUMNS)
-        file.add(line, fields, [others], Evidence.NONE)
+        return [ids, [cells.get(column, "") for column in IDENTIFYING_COLUMNS]]
+    return sorted((column, text) for column, text in cells.items() if text and column not in READ_COLUMNS)
 
 
 def _outcome(line: int, cells: Mapping[str, str]) -> dict[str, Any]:

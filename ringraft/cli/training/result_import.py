@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -238,16 +239,20 @@ async def _look_up(sender: Sender) -> tuple[dict[str, Entry], Answers, Parting |
     return keyed, answers, bare.branch
 
 
+def _caseless(name: str) -> str:
+    return unicodedata.normalize("NFKC", name).casefold()
+
+
 async def _case_warnings(sender: Sender, variant: str) -> list[str]:
     """Return warnings of players whose names differ only in case from another in the file or in the ratings."""
     names = {agent for entry in sender.file.entries for agent in entry.agents if not _MODEL.fullmatch(agent.lower())}
     spellings: dict[str, set[str]] = {}
     for name in names:
-        spellings.setdefault(name.casefold(), set()).add(name)
+        spellings.setdefault(_caseless(name), set()).add(name)
     for row in await sender.ratings.all(variant):
         name = row.get("name") or row["agent"]
-        if name.casefold() in spellings:
-            spellings[name.casefold()].add(name)
+        if _caseless(name) in spellings:
+            spellings[_caseless(name)].add(name)
     clashes = sorted(sorted(group) for group in spellings.values() if len(group) > 1)
     warnings = [
         f"{sender.file.name}: {' and '.join(map(shown, group))} differ only in case, and are rated as "

@@ -136,6 +136,17 @@ def test_games_that_are_numbered_anew_each_day_are_told_apart_by_their_dates(var
     assert [variant.load(text)["games"] for text in files] == [1, 1, 0]
 
 
+@pytest.mark.parametrize("first_column", ["game_id", "note"])
+def test_games_are_known_after_a_spreadsheet_has_respelled_their_dates(variant, first_column):
+    def load(*days):
+        return variant.load(f"{first_column},date,white,black,result\n" + "".join(f"1,{day},a,b,1-0\n" for day in days))
+
+    assert load("2026-01-02", "2026-01-13")["games"] == 2
+    for days in (("1/2/2026", "1/13/2026"), ("02/01/26", "13/01/26"), ("2-Jan-26", "13-Jan-26"), ("46024", "46035")):
+        assert load(*days)["games"] == 0, days
+    assert "the day or the month first" in load("1/2/2026")["warnings"][0]
+
+
 def test_an_interrupted_import_is_completed_under_the_same_id(variant, monkeypatch):
     monkeypatch.setattr(result_import, "BATCH_MAX", 2)
     send, writes = Ratings.import_results, itertools.count()
