@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import os
 import random
+import resource
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -64,6 +65,7 @@ async def measure(file: Path, games: int, voters: int) -> None:
             assert rated == games, f"{rated} of {games} games are rated"
             own_s = commands_cpu_s() - began_command_s
             print(f"{name}: {took_s:.1f} s, with {cpu_s:.1f} s of CPU time on the voters, {own_s:.1f} s in the command")
+        print(f"the command's peak memory: {resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss // 1024} MiB")
 
 
 def main(argv: Sequence[str] | None = None) -> None:
