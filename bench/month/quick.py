@@ -21,6 +21,7 @@ from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import ACTIVE, GenerationRecord, LineageRecord
 from ringraft.state.training import generations
 from ringraft.state.training.decide.promotion import promote_in
+from ringraft.state.training.loops import game_version
 from ringraft.training.controller import inputs
 from ringraft.training.history.loops import best_of, settings_of
 from ringraft.training.plan_item import CLUSTER_FIELD
@@ -45,6 +46,8 @@ class QuickMonth(Month):
         model = bytes.fromhex(self.truth.train(None if parent is None else parent.model.hex(), loss_elo))
         ancestry, number = generations.ancestry_of(tables, key), leader.newest + 1
         generation = GenerationRecord(key, number, model, leader.wall_ms, has_state=True, state=(model,))
+        work_id, version = f"{leader.loop.loop_id}.g{number}.train", game_version(tables, leader.loop)
+        generation = replace(generation, work_id=work_id, game_version=version)
         leader.write(
             {
                 ("generation", (key, number)): replace(generation, parent=0 if parent is None else parent.number),

@@ -96,7 +96,7 @@ def _too_many_games(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: in
         usual = max([usual, *(later - earlier for earlier, later in pairwise(ends))])
     if loop.order is not None:
         # On a large fleet, more games than a generation needs may end at once.
-        usual = max(usual, tables.tallies[campaign_id(loop.order.play)].open)
+        usual = max(usual, loop.order.play.item_units or 0, tables.tallies[campaign_id(loop.order.play)].open)
     # The others' games do not count towards the trainings of a loop with an end.
     prefix = "" if loop.is_endless else f"{loop.loop_id}."
     newest = islice(newest_first(tables, games_of(tables, loop.key)), ITEMS_READ_MAX)

@@ -1,7 +1,11 @@
 """A training starts only when it gets enough games, after a fork, an exclusion or games of an old model."""
 
+import random
+
 import pytest
 
+from ringraft.state.training.datasets import count_usable, fresh_window
+from ringraft.state.training.exclusions import FreshFilter, filter_of
 from tests.api.training import test_rollback
 from tests.api.training.test_games import upload
 from tests.api.training.test_lag import KINDS, SIZES, Fleet, both_kinds, both_trainers
@@ -112,3 +116,22 @@ async def test_a_seed_gives_the_same_games_on_a_new_run_and_other_games_on_the_s
     first, second = await seeds("a"), await seeds("a")
     assert len(first) == len(second) == 4 and first.isdisjoint(second)
     assert (await seeds("b"), await seeds("b")) == (first, second)
+
+
+async def test_the_count_and_the_window_agree_with_the_items_over_many_pages(run):
+    rng, fresh, old = random.Random(1), "aa" * 32, "bb" * 32
+    models = [old] * 150 + [rng.choice((fresh, old, None)) for _ in range(300)] + [old] * 250 + [fresh] * 200
+    items = [
+        {"games": rng.randint(1, 5), "model": model, "node": rng.choice(("w1", "w2")), "work_id": f"g{number}"}
+        | {"files": [{"sha256": rng.randbytes(32).hex(), "bytes": 1}]}
+        for number, model in enumerate(models)
+    ]
+    await run.post(f"/datasets/{KEY}/import", source=fresh, items=items)
+    await run.post(f"/datasets/{KEY}/exclude", node="w2")
+    tables, dataset = run.tables, run.tables.datasets[KEY]
+    rules = FreshFilter(filter_of(tables, dataset), {bytes.fromhex(fresh)})
+    is_usable = [item["model"] == fresh and item["node"] == "w1" for item in items for _ in range(item["games"])]
+    for after_games in range(0, len(is_usable), 97):
+        assert count_usable(tables, dataset, rules, after_games, wanted=9999) == sum(is_usable[after_games:])
+    window = fresh_window(tables, dataset, rules, (9999, 0, 0))
+    assert (window.span.start.games, window.totals.games) == (is_usable.index(True), sum(is_usable))
