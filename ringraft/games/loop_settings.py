@@ -43,6 +43,7 @@ from ringraft.games.arguments import (
 )
 from ringraft.games.loop_traits import (
     GameDefault,
+    Guard,
     LoopKind,
     Setting,
     Stage,
@@ -80,6 +81,7 @@ ORIGIN: Final = Traits(
     is_restored=False,
     is_compared=False,
     is_audited=False,
+    guard=Guard.MODELS,
     warns=Warn.NEVER,
     game_default=GameDefault.NOWHERE,
 )
@@ -89,6 +91,7 @@ LEARNING: Final = Traits(
     is_restored=True,
     is_compared=True,
     is_audited=False,
+    guard=Guard.MODELS,
     warns=Warn.ALWAYS,
     game_default=GameDefault.UNDER_LOOP,
 )
@@ -98,6 +101,7 @@ STEERING: Final = Traits(
     is_restored=False,
     is_compared=False,
     is_audited=False,
+    guard=Guard.MODELS,
     warns=Warn.NEVER,
     game_default=GameDefault.UNDER_LOOP,
 )
@@ -105,7 +109,9 @@ STEERING: Final = Traits(
 SAFEGUARD: Final = replace(STEERING, is_audited=True, warns=Warn.IF_OMITTED)
 """A setting that lets a loop stop or go back by itself."""
 _OPTION: Final = replace(LEARNING, game_default=GameDefault.UNDER_PARAMS)
-_PLACEMENT: Final = replace(STEERING, is_compared=True, warns=Warn.ALWAYS, game_default=GameDefault.UNDER_STAGES)
+_PLACEMENT: Final = replace(
+    STEERING, is_compared=True, guard=Guard.NONE, warns=Warn.ALWAYS, game_default=GameDefault.UNDER_STAGES
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,7 +128,7 @@ class LoopSettings:
     params: Mapping[str, Any] | None = setting(
         replace(PARAMS, always_valid=Map(Anything(), 0)),
         default=None,
-        traits=replace(_OPTION, is_compared=False),
+        traits=replace(_OPTION, is_compared=False, guard=Guard.NONE),
         unused_in=(),
         affects=(Stage.SELFPLAY, Stage.TRAIN, Stage.MATCH),
         since=0,
@@ -370,7 +376,7 @@ class LoopSettings:
             "goes back to the strongest with its settings and code, and pauses if they fall again before passing it.",
         ),
         default="warn",
-        traits=SAFEGUARD,
+        traits=replace(SAFEGUARD, guard=Guard.ROLLBACK),
         unused_in=(),
         affects=(),
         since=9,

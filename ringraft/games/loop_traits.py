@@ -36,6 +36,16 @@ class Warn(Enum):
     NEVER = auto()
 
 
+class Guard(Enum):
+    """Which values of a setting need a higher role than a loop does, by whichever request they arrive."""
+
+    NONE = auto()
+    MODELS = auto()
+    """A SHA-256 anywhere in the value counts as a model that workers load."""
+    ROLLBACK = auto()
+    """The value ``rollback``, with which a loop restores code."""
+
+
 class GameDefault(StrEnum):
     """Where game.yaml has a setting's default. Each value is the error for writing it under ``loop``."""
 
@@ -57,6 +67,7 @@ class Traits:
     """Whether a comparison of runs shows it."""
     is_audited: bool
     """Whether the audit entry of a loop's start shows it. That of ``loop set`` shows every change."""
+    guard: Guard
     warns: Warn
     game_default: GameDefault
 

@@ -20,7 +20,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import AuditNote, Command, Key
 from ringraft.state.queue.decide.lock import FLEET_LOCK
 from tests.api.fake_node import SECRET, ApiClient, one_node
-from tests.api.finishing import ok
+from tests.api.finishing import finish, ok
 from tests.api.route_table import routes
 from tests.api.training.test_games import upload
 from tests.wording import Naming
@@ -183,6 +183,16 @@ async def test_a_submitters_import_names_the_model_that_it_replaces_and_is_undon
     assert [file.hex() for file in tables.datasets["hex8_2p"].state] == [good[:-1] + "f"]
 
 
+LEAGUE_GAME = """
+name: toy
+params: {book: ""}
+loop: {league: ["%s"]}
+selfplay: {command: [play, "{model}", "{opponent}"]}
+train: {command: [train, "{files_list}"]}
+match: {command: [match, "{candidate}", "{opponent}"]}
+"""
+
+
 async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
     model = "1" * 64
     await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
@@ -193,6 +203,38 @@ async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
     await ok(api.post("/datasets/hex8_2p:a/import", {"source": model, "model": model}, **sent_by("developer")))
     await ok(api.post("/work/add", selfplay, **sent_by("submitter")))
     await ok(api.post("/loop/start", {"board_type": "hex8", "name": "a", "endless": True}, **sent_by("submitter")))
+
+
+@pytest.mark.parametrize("kind", [{"endless": True}, {"generations": 2}])
+async def test_a_reserved_model_is_refused_by_every_way_of_giving_a_setting(api, tmp_path, kind):
+    async def pinned(text):
+        (tmp_path / text).write_text(text)
+        model = (await api.node.files.keep(tmp_path / text)).sha256
+        await ok(api.post("/data/pin", {"sha256": model}))
+        return model
+
+    async def status_of(path, role="submitter", **body):
+        return (await api.post(path, body, **sent_by(role)))[0]
+
+    of_game, uploaded = await pinned("chosen by a developer"), await pinned("uploaded")
+    text = LEAGUE_GAME % of_game
+    await ok(api.post("/games", await upload(api.node, tmp_path, text=text)))
+    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
+    start = {"board_type": "toy", **kind}
+    assert await status_of("/loop/start", **start, league=[uploaded]) == 403
+    loop = (await ok(api.post("/loop/start", start, **sent_by("submitter"))))["id"]
+    assert await status_of("/loop/set", id=loop, league=[uploaded]) == 403
+    assert await status_of("/loop/set", id=loop, params={"book": uploaded}) == 200
+    assert await status_of("/loop/set", "developer", id=loop, league=[uploaded]) == 200
+    assert await status_of("/loop/set", id=loop, league=[uploaded, of_game], budget=5) == 200
+
+    await ok(api.post("/loop/pause", {"id": loop}))
+    await finish(api, {"work_type": "training", "config": {"board_type": "toy"}}, result={"model": "1" * 64})
+    await ok(api.post("/loop/set", {"id": loop, "league": []}))
+    assert await status_of("/loop/recover", id=loop, to=1) == 403
+    await ok(api.post("/loop/cancel", {"id": loop}))
+    assert await status_of("/loop/start", **start, keep_settings=True) == 403
+    assert await status_of("/loop/start", "developer", **start, keep_settings=True) == 200
 
 
 async def test_the_gate_of_a_newly_trained_model_is_no_reserved_import(api):

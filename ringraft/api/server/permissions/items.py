@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ringraft.api.games import game_catalog
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
-from ringraft.games.loop_settings import LoopSettings, fields_where
+from ringraft.games.loop_settings import SETTINGS, fields_where
+from ringraft.games.loop_traits import Guard
 from ringraft.state.model import RUN_TYPE, NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.tables import Tables
@@ -23,7 +24,7 @@ TELLING_TYPES: Final = frozenset({RUN_TYPE, PLAN_TYPE, RECORDED, *STAGE_TYPES})
 """An item of any other type is routine, whatever its config says."""
 MEASURING_PLANNERS: Final = ("cmaes", "gauntlet", "tournament")
 """These promote nothing, unless a gauntlet has ``promote``. Any other planner may."""
-NOT_MODELS: Final = ("files", "params", "requirements", "stage_requirements")
+NOT_MODELS: Final = ("files", *fields_where(lambda setting: setting.traits.guard is Guard.NONE))
 """The fields of a config in which ringraft takes no SHA-256 for a model."""
 SHOWN_FIELDS: Final = ("planner", "candidate", "model", "promote", "gate", "judge")
 """The fields of a training or a gauntlet that the audit log shows."""
@@ -54,27 +55,36 @@ def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> 
         if new.class_key:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
     if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
-        yield from acts_of_safeguards(tables, LoopSettings.of_unchecked(config))
-    yield from acts_of_models(tables, config, trained)
+        yield from acts_of_loop(tables, config, before={})
+    else:
+        yield from _acts_of_models(tables, config, {trained})
 
 
-def acts_of_safeguards(tables: Tables, settings: LoopSettings) -> Iterator[Act]:
-    """Yield the effect of a loop's ``on_collapse``. A developer has chosen the game's default."""
-    if settings.on_collapse != "rollback":
-        return
-    of_game = LoopSettings.of(game_catalog.of_config(tables, settings.given).loop_defaults)
-    if of_game.on_collapse != "rollback":
-        yield Act(effects.ARM_ROLLBACK)
+def acts_of_loop(tables: Tables, config: Mapping[str, Any], before: Mapping[str, Any]) -> Iterator[Act]:
+    """Yield the effects of giving a loop this config, by the ``Guard`` of each setting.
+
+    What the loop had ``before`` has been permitted, and a developer has chosen the game's defaults.
+    """
+    permitted = (before, game_catalog.of_config(tables, config).loop_defaults)
+    for name, setting in SETTINGS.items():
+        if setting.traits.guard is Guard.ROLLBACK and config.get(name) == "rollback":
+            if all(settings.get(name) != "rollback" for settings in permitted):
+                yield Act(effects.ARM_ROLLBACK)
+    yield from _acts_of_models(tables, config, {model for settings in permitted for model in _models_in(settings)})
 
 
-def acts_of_models(tables: Tables, config: Mapping[str, Any], trained: bytes | None = None) -> Iterator[Act]:
+def _acts_of_models(tables: Tables, config: Mapping[str, Any], permitted: Container[bytes | None]) -> Iterator[Act]:
     """Where imports are reserved, an uploaded file must not reach workers as the model of an item either."""
     if not tables.limits.reserves_model_imports:
         return
-    named = _hashes({name: value for name, value in config.items() if name not in NOT_MODELS})
-    for model in map(bytes.fromhex, dict.fromkeys(named)):
-        if model != trained and not _is_of_a_run(tables, model):
+    for model in _models_in(config):
+        if model not in permitted and not _is_of_a_run(tables, model):
             yield Act(effects.IMPORT_RESERVED_MODEL, f"the model {model.hex()}")
+
+
+def _models_in(config: Mapping[str, Any]) -> Iterator[bytes]:
+    named = _hashes({name: value for name, value in config.items() if name not in NOT_MODELS})
+    return map(bytes.fromhex, dict.fromkeys(named))
 
 
 def shown_settings(config: Mapping[str, Any]) -> str:

@@ -11,13 +11,11 @@ from ringraft.api.server.permissions.items import (
     TELLING_TYPES,
     Act,
     acts_of_item,
-    acts_of_models,
-    acts_of_safeguards,
+    acts_of_loop,
     shown_settings,
 )
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
-from ringraft.games.loop_settings import LoopSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked, unpacked_map
@@ -29,7 +27,7 @@ from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.state.training.decide.promotion import PLAN_TYPE, promotion_of
 from ringraft.state.training.results import trained_model
-from ringraft.training.history.loops import best_of, settings_of
+from ringraft.training.history.loops import best_of, config_of
 
 Row = Effect | Callable[[Tables, Any], Iterable[Act]]
 """The one effect of a command, or a function that finds the effects in the command's fields."""
@@ -91,8 +89,7 @@ def _create_campaign(tables: Tables, op: ops.CreateCampaign) -> Iterator[Act]:
 def _start_loop(tables: Tables, op: ops.StartLoop) -> Iterator[Act]:
     settings = unpacked_map(op.settings)
     yield Act(effects.TRAIN, f"endless loop of {key_of(op.order.play)} {shown_settings(settings)}")
-    yield from acts_of_safeguards(tables, LoopSettings.of_unchecked(settings))
-    yield from acts_of_models(tables, settings)
+    yield from acts_of_loop(tables, settings, before={})
 
 
 def _change_loop(tables: Tables, op: ops.ChangeLoop) -> Iterator[Act]:
@@ -102,8 +99,15 @@ def _change_loop(tables: Tables, op: ops.ChangeLoop) -> Iterator[Act]:
         return
     changed = replace(loop, changes=op.changes)
     yield Act(effects.STEER, changes.text_of(differences(tables, loop, changes.given_settings(changed))))
-    if settings_of(loop).on_collapse != "rollback":
-        yield from acts_of_safeguards(tables, settings_of(changed))
+    yield from acts_of_loop(tables, config_of(changed), before=config_of(loop))
+
+
+def _recover_loop(tables: Tables, op: ops.RecoverLoop) -> Iterator[Act]:
+    yield Act(effects.EXCLUDE, f"{op.loop_id} back to generation {op.rollback.to}")
+    if op.code is not None:
+        yield Act(effects.SHIP_CODE, f"version {op.code.version} of {op.code.name}")
+    if op.settings is not None:
+        yield from _change_loop(tables, op.settings)
 
 
 def _import(tables: Tables, op: ops.ImportGames) -> Iterator[Act]:
@@ -182,7 +186,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.StartLoop: _start_loop,
     ops.ControlLoop: effects.STEER,
     ops.ChangeLoop: _change_loop,
-    ops.RecoverLoop: effects.EXCLUDE,
+    ops.RecoverLoop: _recover_loop,
     ops.Fork: effects.TRAIN,
     ops.SetGamesFrom: effects.TRAIN,
     ops.PromoteModel: effects.PROMOTE,
