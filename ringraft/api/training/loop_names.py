@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
 from typing import Final
 
-from ringraft.api.games import game_catalog
+from ringraft.api.games import game_catalog, variants
 from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
 from ringraft.auth.problems import Problem
 from ringraft.base.run_name import RunName
 from ringraft.base.schema import Field, String
 from ringraft.state.model import LOOP_PREFIX
-from ringraft.state.records import ACTIVE, PAUSED, LoopRecord
+from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.datasets import SEPARATOR
@@ -23,51 +22,60 @@ LOOP: Final = Field(
     "A run as `GAME[:NAME]`, for its unfinished loop or else its newest. Or a loop's id, or the start of it.",
     required=True,
 )
-UNFINISHED: Final = (ACTIVE, PAUSED)
 
 
-def id_of(tables: Tables, given: str, *, usable: Container[str] = UNFINISHED, is_exact: bool = False) -> str:
+def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
     """Return the id of the loop that ``given`` names. Raises Problem if it is ambiguous, or a run without a loop.
 
     Any other unknown word is returned, because the archive may know it as an id.
 
-    Programs rely on two older forms. A run's name stands for it without the game. And a bare game whose own loop is not
-    in a ``usable`` state stands for the only current loop of all its runs, unless ``is_exact``.
+    Programs rely on two older forms. A run's name stands for it without the game. And a bare game stands for the only
+    current loop of all its runs, unless ``is_exact``. Neither holds for a game that has a run without a name.
     """
     word = given.lower()
     if word in tables.loops:
         return word
     records = sorted(tables.loops.values(), key=lambda loop: (loop.created_wall_ms, loop.loop_id))
-    loops = _current([loop for loop in records if loop.experiment.lower() == word])
+    run = RunName.parse(given)
+    of_game = _of_game(tables, records, run)
+    loops = _of_run(tables, of_game, run)
+    has_own_run = bool(loops) or SEPARATOR in given or _has_unnamed_run(tables, run)
+    if not has_own_run:
+        loops = _current([loop for loop in records if loop.experiment.lower() == word])
     digits = word.removeprefix(LOOP_PREFIX)
     if not loops and len(digits) >= PREFIX_DIGITS_MIN:
         loops = [loop for loop in records if loop.loop_id.startswith(LOOP_PREFIX + digits)]
-    if not loops:
-        loops = _of_run(tables, records, RunName.parse(given), usable, is_exact=is_exact or SEPARATOR in given)
+    if not (loops or has_own_run or is_exact):
+        loops = _current(of_game)
     if len(loops) > 1:
         choices = ", ".join(f"{loop.loop_id} ({loop.key})" for loop in loops[-IDS_SHOWN:])
         raise Problem("not_found", f"{given} stands for {len(loops)} loops; give a whole id or run: {choices}")
     if loops:
         return loops[0].loop_id
-    if SEPARATOR in given or game_catalog.find(tables, given) is not None:
+    if has_own_run or game_catalog.find(tables, given) is not None:
         runs = list(dict.fromkeys(loop.key for loop in reversed(records)))[:IDS_SHOWN]
         hint = f"the newest are of {', '.join(runs)}" if runs else "start one with `ringraft loop start`"
         raise Problem("not_found", f"there is no loop of the run {given}; {hint}")
     return word
 
 
-def _of_run(
-    tables: Tables, records: list[LoopRecord], run: RunName, usable: Container[str], *, is_exact: bool
-) -> list[LoopRecord]:
+def _of_game(tables: Tables, records: list[LoopRecord], run: RunName) -> list[LoopRecord]:
     game = game_catalog.variant_with_board(tables, run.game).lower()
-    of_game = [loop for loop in records if game in _game_names(tables, loop)]
+    return [loop for loop in records if game in _game_names(tables, loop)]
+
+
+def _of_run(tables: Tables, of_game: list[LoopRecord], run: RunName) -> list[LoopRecord]:
+    """The current loops of the runs that have this name, on the game's default variant if that has any."""
     named = [loop for loop in of_game if loop.experiment == (run.name or "")]
     _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
-    own = _current([loop for loop in named if loop.class_key == default_variant] or named)
-    if is_exact or any(loop.state in usable for loop in own):
-        return own
-    of_all_runs = _current(of_game)
-    return own if own and len(of_all_runs) > 1 else of_all_runs
+    return _current([loop for loop in named if loop.class_key == default_variant] or named)
+
+
+def _has_unnamed_run(tables: Tables, run: RunName) -> bool:
+    """Whether the game has games or models without a run's name. They outlast the record of their loop."""
+    _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
+    keys = (default_variant, game_catalog.variant_with_board(tables, run.game))
+    return any(variants.is_used(tables, key) for key in keys)
 
 
 def _current(records: list[LoopRecord]) -> list[LoopRecord]:

@@ -18,7 +18,7 @@ from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import branches, continuation, generations, league, plans, rollback_games, safeguards
-from ringraft.api.training.loop_names import LOOP, UNFINISHED, id_of
+from ringraft.api.training.loop_names import LOOP, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -173,8 +173,7 @@ class Loops(plans.Plans):
         name = call.body["id"].lower()
         if name not in call.node.replica.machine.tables.loops or action == "resume":
             await at_leader(call)
-            usable = (*UNFINISHED, FAILED) if action == "resume" else UNFINISHED
-            name = id_of(call.node.replica.machine.tables, call.body["id"], usable=usable)
+            name = id_of(call.node.replica.machine.tables, call.body["id"])
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
             await _follow_version(call, name)

@@ -406,7 +406,8 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
     answer = await Loops(target.client).change(plan_id, settings)
     warn(answer["warnings"])
     resumed = ", which is running again" if answer.get("is_resumed") else ""
-    render(answer, f"changed {', '.join(settings)} of {_title(answer)}{resumed}")
+    names = dict.fromkeys(name.removeprefix("remove_") for name in settings)
+    render(answer, f"changed {', '.join(names)} of {_title(answer)}{resumed}")
 
 
 @loop.command(

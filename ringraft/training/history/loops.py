@@ -37,13 +37,9 @@ SCORE_DIGITS: Final = 4
 def run_or_id(tables: Tables, record: LoopRecord) -> str:
     """Name a loop in a command: by its run, or by its id if the run could stand for another loop."""
     for other in tables.loops.values():
-        if other.loop_id == record.loop_id or other.class_key != record.class_key:
+        if other.loop_id == record.loop_id or other.key != record.key:
             continue
-        if other.key == record.key:
-            is_rival = not other.has_ended or (record.has_ended and other.created_wall_ms >= record.created_wall_ms)
-        else:
-            is_rival = not other.has_ended and record.has_ended and not record.experiment
-        if is_rival:
+        if not other.has_ended or (record.has_ended and other.created_wall_ms >= record.created_wall_ms):
             return record.loop_id
     return record.key
 

@@ -100,7 +100,8 @@ async def test_a_game_stands_for_its_unnamed_run_or_else_its_only_unfinished_loo
     assert (await act("cancel", "hex5"))["id"] == plain
     assert (await api.get("/loop/status?id=hex5&consistency=linearizable"))[1]["id"] == plain
     assert (await act("cancel", "hex5:deep"))["id"] == deep
-    assert (await act("cancel", "hex5"))["id"] == wide
+    assert (await act("cancel", "hex5"))["code"] == "already_final"
+    assert (await act("cancel", "hex5:wide"))["id"] == wide
     first, second = [await start(api, board_type="hex11", name=name, endless=True) for name in "ab"]
     refusal = (await act("cancel", "hex11"))["detail"]
     assert f"{first} (hex11_2p:a)" in refusal and f"{second} (hex11_2p:b)" in refusal

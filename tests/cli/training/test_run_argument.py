@@ -10,6 +10,7 @@ from ringraft.cli.support.exits import ExitCode
 from ringraft.training.history import results
 from ringraft.training.history.loops import run_or_id
 from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import ok
 from tests.api.training.experiments import A, B, C, games, generation
 from tests.cli.fake_node import FakeNode
 
@@ -119,11 +120,27 @@ async def test_a_run_stands_for_its_loop(run_at):
         assert "no loop of the run hex8" in await shell.error("loop recover hex8@1")
 
         assert await shell.id("loop cancel hex5") == loops["hex5"]
-        assert await shell.id("loop status hex5") == loops["hex5:Big"], "as in release 0.4"
-        assert await shell.id("loop status hex5:-") == loops["hex5"] == run_or_id(tables, tables.loops[loops["hex5"]])
+        assert await shell.id("loop status hex8") == loops["hex8:Big"], "as in release 0.4"
+        assert await shell.id("loop status hex5") == loops["hex5"]
+        assert await shell.id("loop cancel hex5") == loops["hex5"]
+        for line in ("pause hex5", "resume hex5", "set hex5 epochs=3"):
+            assert loops["hex5"] in await shell.error(f"loop {line}")
+        assert await shell.id("loop status hex5:-") == loops["hex5"]
+        assert run_or_id(tables, tables.loops[loops["hex5"]]) == "hex5_2p"
         assert await shell.id("loop cancel hex5_2p:Big") == loops["hex5:Big"]
         assert await shell.id("loop status hex5") == loops["hex5"]
         assert await shell.id("loop start hex5:Big endless=true") == await shell.id("loop status hex5:Big")
+
+
+async def test_a_game_whose_own_run_exists_stands_for_no_other_loop(run_at):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        shell = Shell(run_at, node)
+        for run in ("hex5:long", "hex8:hex5"):
+            await shell.id(f"loop start {run} endless=true")
+        await ok(api.post("/models", {"config": "hex5_2p", "model": A}))
+        for run in ("hex5", "hex5_2p"):
+            assert f"no loop of the run {run}" in await shell.error(f"loop cancel {run}")
+        assert await shell.id("loop start hex5 endless=true") == await shell.id("loop cancel hex5")
 
 
 async def test_a_run_names_its_models_and_their_results(run_at, monkeypatch):
