@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from ringraft.api.games import item_warnings, lineage_warnings, match_conditions, model_names, variants
+from ringraft.api.games import item_warnings, lineage_warnings, match_conditions, model_names, repeats, variants
 from ringraft.api.server import run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.older_workers import with_true_cause
@@ -258,19 +258,22 @@ class Submission:
 
     def _item(
         self, body: Body, principal: Principal, pointer: str, faults: list[Fault], *,
-        fold: bool = False, later: bool = False, is_follow_up: bool = False,
+        fold: bool = False, later: bool = False, is_follow_up: bool = False, stored: NewItem | None = None,
     ) -> NewItem:  # fmt: skip
         find, work_type = body.get, body["work_type"]
         config = find("config") or {}
         if fold and (not body.keys() <= self._item_fields or "config" not in body):
             config = self._merged_config(body, config)
         config, key = variants.of_item(self.tables(), config, work_type)
-        config = self.with_models(body, config, key, pointer, faults)
-        if WORK_TYPE_ALIASES.get(work_type, work_type) in match_conditions.WORK_TYPES and not is_follow_up:
-            config = self.with_run_params(body, config, key)
-        if find("strict"):
-            found = self._warning_faults(body, config, later=later)
-            faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
+        if key and not is_follow_up and (repeated := self._repeated_config(body, config, key, stored)):
+            config = repeated
+        else:
+            config = self.with_models(body, config, key, pointer, faults)
+            if WORK_TYPE_ALIASES.get(work_type, work_type) in match_conditions.WORK_TYPES and not is_follow_up:
+                config = self.with_run_params(body, config, key)
+            if find("strict"):
+                found = self._warning_faults(body, config, later=later)
+                faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
         if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
             priority = find("priority")
             return NewItem(
@@ -322,6 +325,17 @@ class Submission:
             window=window,
             avoided_nodes=tuple(sorted({name.lower() for name in find("avoided_nodes") or ()})),
         )
+
+    def _repeated_config(self, body: Body, config: Body, variant: str, stored: NewItem | None) -> Body | None:
+        """Return the config of ``stored``, by default the item of the same id, if the request repeats it."""
+        if (stored is None and not body.get("work_id")) or (tables := self.tables()) is None:
+            return None
+        if stored is None and (item := tables.items.get(body["work_id"].lower())) is not None:
+            stored = item.spec.new
+        if stored is None or stored.work_type not in STAGE_TYPES:
+            return None
+        own = repeats.config_of_item(stored, config)
+        return own if repeats.is_repeat(tables, _run_of(body, variant), config, own) else None
 
     def with_models(self, body: Body, config: Body, variant: str, pointer: str, faults: list[Fault]) -> Body:
         """The config of a game's item, with hashes in place of the names of models."""
@@ -389,9 +403,14 @@ class Submission:
             answers.append(answer)
         return {**value, "items": answers}
 
-    def new_item(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> NewItem:
-        """Build an item that is added later, for example by a schedule. Faults are appended to ``faults``."""
-        return self._item(body, principal, pointer, faults, later=True)
+    def new_item(
+        self, body: Body, principal: Principal, pointer: str, faults: list[Fault], stored: NewItem | None = None
+    ) -> NewItem:
+        """Build an item that is added later, for example by a schedule. Faults are appended to ``faults``.
+
+        ``stored`` is the item that an earlier request with the same id has made.
+        """
+        return self._item(body, principal, pointer, faults, later=True, stored=stored)
 
     def packed(self, value: Any, pointer: str, faults: list[Fault]) -> bytes:
         """Encode a config as the log stores it."""

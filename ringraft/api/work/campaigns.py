@@ -5,7 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.games import game_catalog, item_warnings, lineage_warnings, match_conditions, model_names, variants
+from ringraft.api.games import (
+    game_catalog,
+    item_warnings,
+    lineage_warnings,
+    match_conditions,
+    model_names,
+    repeats,
+    variants,
+)
 from ringraft.api.server import run_items
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
@@ -28,6 +36,7 @@ from ringraft.responses.scheduling import (
 )
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.model import Limits
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import CampaignOrder
 from ringraft.state.schedules.decide import page as page_of
@@ -36,6 +45,7 @@ from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.training.decide.promotion import GAMES
+from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES
 from ringraft.state.training.result_exclusions import item_of_campaign
@@ -138,7 +148,9 @@ class Campaigns:
                 tables, key_of(order), created["campaign_id"], unpacked(order.config)
             )
         campaign, config = tables.campaigns.get(created["campaign_id"].lower()), unpacked(order.config)
-        if order.class_key and order.work_type in MATCH_TYPES and campaign is not None:
+        # A repeat must not exclude the results of a campaign whose run has changed its parameters since.
+        is_new = created["status"] == "created"
+        if order.class_key and order.work_type in MATCH_TYPES and campaign is not None and is_new:
             warnings += await exclude_if_unequal(call, key_of(order), config, item_of_campaign(campaign))
         elif order.class_key and order.work_type in (GAMES, TRAINING):
             warnings += match_conditions.run_warnings(tables, key_of(order), config)
@@ -167,8 +179,11 @@ class Campaigns:
         faults: list[Fault] = []
         if tables is not None and work_type in STAGES:
             model_names.refuse_best(tables, config, key, faults, "/config")
-        config = self._submission.with_models(body, config, key, "", faults)
-        config = self._submission.with_run_params(body, config, key, is_campaign=True)
+        if repeated := _repeated_config(tables, find("campaign_id") or "", config):
+            config = repeated
+        else:
+            config = self._submission.with_models(body, config, key, "", faults)
+            config = self._submission.with_run_params(body, config, key, is_campaign=True)
         packed = self._submission.packed(config, "/config", faults)
         unit, units_max = _unit_field(work_type, find("unit"), find("item_units"), config, faults)
         if faults:
@@ -210,6 +225,16 @@ class Campaigns:
             window=_or(rule.get("window"), limits.training_window),
             window_games=rule.get("window_games") or 0,
         )
+
+
+def _repeated_config(tables: Tables | None, campaign_id: str, config: Body) -> Body | None:
+    """Return the config of the campaign with this id, if ``config`` repeats the one that created it."""
+    if tables is None or (campaign := tables.campaigns.get(campaign_id.lower())) is None:
+        return None
+    stored = unpacked_map(campaign.order.config)
+    if campaign.order.work_type in STAGE_TYPES and repeats.is_repeat(tables, key_of(campaign.order), config, stored):
+        return stored
+    return None
 
 
 def _with_model(work_type: str, config: Body, game: Description) -> tuple[Body, bool]:

@@ -91,7 +91,9 @@ class Schedules:
     async def create(self, call: Call) -> ScheduleCreated:
         """Create a schedule."""
         body, faults = call.body, list[Fault]()
-        item = self._submission.new_item(body["item"], call.principal, "/item", faults)
+        earlier = _find(call, body.get("schedule_id") or "")
+        stored = None if earlier is None else earlier.order.item
+        item = self._submission.new_item(body["item"], call.principal, "/item", faults, stored)
         if item.work_type in STAGE_TYPES:
             config, tables = body["item"].get("config") or {}, call.node.replica.machine.tables
             model_names.refuse_best(tables, config, item.class_key, faults, "/item/config")
