@@ -33,7 +33,8 @@ TIERS = {
         "node/enrolment", "node/test_cluster_process.py", "membership/conformance", "relay/test_nat.py",
         "relay/test_thin_link.py",
         "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py", "cli/demo/test_processes.py",
-        "compat/test_release.py", "compat/test_old_programs.py", "relay/test_relaying.py",
+        "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
+        "api/training/test_versions.py", "relay/test_relaying.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "games/test_stage.py",
