@@ -37,7 +37,7 @@ TIERS = {
         "api/training/test_versions.py", "relay/test_relaying.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
-        "worker/process/test_programs.py", "worker/process/test_warm.py", "games/test_stage.py",
+        "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",
         "games/test_katago_example.py", "training/builtin/test_selfplay.py",
         "worker/machine/test_cards.py", "run/test_trial.py",
         "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
@@ -56,7 +56,7 @@ TIERS = {
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
         "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
-        "games/test_opponent.py", "api/training/test_trainer_plays.py",
+        "worker/games/test_opponent.py", "api/training/test_trainer_plays.py",
         "api/training/test_lag.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
@@ -67,8 +67,8 @@ TIERS = {
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
         "node/test_libraries.py",
-        "pools/providers/test_slurm.py", "ops", "games/test_check.py", "games/test_examples.py",
-        "games/test_check_trainer.py",
+        "pools/providers/test_slurm.py", "ops", "worker/games/test_check.py", "games/test_examples.py",
+        "worker/games/test_check_trainer.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",

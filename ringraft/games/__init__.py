@@ -1,1 +1,1 @@
-"""Support for users' own games: parses game.yaml and runs the commands that it names."""
+"""What a game is: its game.yaml, its description, and the settings of its loops. ``worker.games`` runs it."""

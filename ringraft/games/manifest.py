@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.as_typed import coerce, number
-from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_S, REQUIREMENTS, TIMEOUT_S
+from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_DEFAULT_S, GRACE_S, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
 from ringraft.base.schema import (
     ID_CHARS_MAX,
@@ -30,6 +30,7 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document, releases
+from ringraft.games.data_patterns import data_matcher
 from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
@@ -37,8 +38,6 @@ from ringraft.games.loop_traits import GameDefault
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.releases import FIRST_WITH_GAMES
-from ringraft.worker.files.artifacts import data_matcher
-from ringraft.worker.process import stopping
 
 FILE_NAME: Final = "game.yaml"
 BYTES_MAX: Final = 65_536
@@ -107,7 +106,7 @@ STAGE_FIELDS: Final = {
     "timeout_s": Field(TIMEOUT_S, "The time limit of one attempt.", fix="write seconds, without a unit"),
     "grace_s": Field(
         GRACE_S,
-        f"Seconds between SIGTERM and SIGKILL, unless the item has its own. Default: {stopping.GRACE_S:g}.",
+        f"Seconds between SIGTERM and SIGKILL, unless the item has its own. Default: {GRACE_DEFAULT_S:g}.",
         fix="write seconds, without a unit",
     ),
     "max_attempts": Field(ATTEMPTS, f"How often an item is tried. Default: {ATTEMPTS_DEFAULT}."),

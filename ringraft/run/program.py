@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base import packed_directory, run_config
-from ringraft.games.results import Run, stored
 from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.games.results import Run, stored
 from ringraft.worker.plan import Command, Note, Steps
 from ringraft.worker.process.fork_server import RESULT_FILE
 from ringraft.worker.task import ArgumentError, Task

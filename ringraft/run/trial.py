@@ -11,11 +11,12 @@ from typing import Any, Final
 import msgpack
 
 from ringraft.base import bundle, pool_trial
-from ringraft.games import check, manifest
-from ringraft.games.check import Step
+from ringraft.games import manifest
 from ringraft.pools.fit import FIXES, hardware_refusal, shares_of
 from ringraft.run.gpu_meter import GpuMeter
 from ringraft.state.matching import need_of
+from ringraft.worker.games import check
+from ringraft.worker.games.check import Step
 from ringraft.worker.machine import resources
 from ringraft.worker.machine.cuda import Cuda
 from ringraft.worker.machine.gpu_detection import detect, given_gpus

@@ -30,6 +30,7 @@ BOARD: Final = replace(GAME_FIELDS["board_type"], always_valid=Choice(tuple(GAME
 """The ``board_type`` of a request."""
 ARGUMENTS: Final = {work_type: Checker(schema) for work_type, schema in REGISTERED_STAGES.items()}
 """The config schemas of a registered game's items."""
+GAME_REMOVED: Final = "game {} was removed: run 'ringraft game add DIR' and start again"
 _MODEL: Final = re.compile(r"[0-9a-f]{64}")
 
 

@@ -124,9 +124,10 @@ def test_defaults_that_help_repeats_match_their_source():
     from ringraft.cli.work import lock
     from ringraft.client.lock import TTL_S
     from ringraft.fleet.remote import CONNECT_S
-    from ringraft.games import check, manifest, results
+    from ringraft.games import manifest
     from ringraft.rescue.generation import INDEX_GAP
     from ringraft.tls import authority
+    from ringraft.worker.games import check, results
 
     assert (backup.INDEX_GAP, lock.TTL_S, shared.CONNECT_TIMEOUT_S) == (INDEX_GAP, TTL_S, CONNECT_S)
     assert (tls.AUTHORITY_DAYS, tls.NODE_DAYS) == (authority.AUTHORITY_DAYS, authority.NODE_DAYS)

@@ -51,7 +51,7 @@ TESTED_ELSEWHERE = {
     "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772 --confirm CLUSTER_ID": "tests/rescue/test_recover.py",
     "ringraft data check --repair backup-files": "tests/integration/test_keeping_files.py",
     "ringraft doctor": "tests/integration/test_operators.py",
-    "ringraft game check nim": "tests/games/test_check.py",
+    "ringraft game check nim": "tests/worker/games/test_check.py",
     "bin/demo": "tests/cli/demo/test_processes.py",
     "ringraft notify add": "tests/integration/test_notify.py",
     "ringraft notify test": "tests/integration/test_notify.py",

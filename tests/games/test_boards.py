@@ -2,8 +2,8 @@
 
 import pytest
 
-from ringraft.games import check
 from ringraft.games.manifest import BOARDS_MAX, ManifestError, parse
+from ringraft.worker.games import check
 
 GAME = """\
 name: discs

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.games import check, manifest, viewer
+from ringraft.games import manifest, viewer
+from ringraft.worker.games import check
 from ringraft.worker.inherited import search_path
 from tests.breadth import by_tier
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ringraft.games.stage import with_stage
 from ringraft.run.executor import with_run
 from ringraft.worker.executors import Executor, Executors, SecretMissing
+from ringraft.worker.games.stage import with_stage
 
 
 def test_a_games_setup_gets_the_workers_secrets_that_it_names(tmp_path):

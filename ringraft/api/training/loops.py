@@ -22,6 +22,7 @@ from ringraft.api.training.loop_names import LOOP, id_of
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
 from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
@@ -54,7 +55,6 @@ from ringraft.training.history.stalls import why_waits_for_training
 from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
-from ringraft.worker.task import ArgumentError
 
 BODY = replace(loop.BODY, fields={**loop.BODY.fields, **continuation.FIELDS})
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)

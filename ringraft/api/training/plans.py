@@ -25,6 +25,7 @@ from ringraft.api.work.unrated_matches import exclude_if_unequal
 from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.games.arguments import NEEDS
 from ringraft.games.description import OPTIONS, Description
@@ -56,7 +57,6 @@ from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE, plan_item
 from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.steps import FinishedItem, Reporter
-from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
 PREFIX_DIGITS_MIN = 3

@@ -45,8 +45,8 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
     Examples:
       ringraft game check ./nim --games 2
     """
-    from ringraft.games import check as checking
     from ringraft.training.ratings.seating import check_seats
+    from ringraft.worker.games import check as checking
 
     require_path(directory, kind="directory", code=ExitCode.ERROR)
     decoder = codecs.getincrementaldecoder("utf-8")("replace")

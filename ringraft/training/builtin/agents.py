@@ -10,9 +10,9 @@ import numpy as np
 import pyspiel
 from open_spiel.python.algorithms import mcts
 
+from ringraft.base.endings import ArgumentError
 from ringraft.training.builtin.boards import Board
 from ringraft.training.builtin.network import FastPredictor, Network
-from ringraft.worker.task import ArgumentError
 
 SEARCH_MEMORY_MB: Final = 256
 CACHED_POSITIONS: Final = 4096

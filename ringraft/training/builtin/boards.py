@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, nearest, shown
 from ringraft.training.builtin import openspiel
-from ringraft.worker.task import ArgumentError
 
 VARIANT_CHARS_MAX: Final = 60
 """A game's name with its parameters may be this long. In a longer name, a hash replaces the parameters."""

@@ -18,7 +18,6 @@ import pyspiel
 
 from ringraft.games import repeats
 from ringraft.games.arguments import SIMULATIONS
-from ringraft.games.results import winners_share
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.state.training.match_counts import count_places
 from ringraft.training.builtin import viewer
@@ -27,6 +26,7 @@ from ringraft.training.builtin.boards import board_of
 from ringraft.training.builtin.network import load_for
 from ringraft.training.builtin.selfplay import PROGRESS_EVERY_S, UCT_C, chance_action
 from ringraft.training.seeds import derived_seed, mixed_seed
+from ringraft.worker.games.results import winners_share
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
 OPENINGS: Final = 10_000

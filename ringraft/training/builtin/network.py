@@ -18,8 +18,8 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from ringraft.base.endings import ArgumentError
 from ringraft.training.builtin.boards import Board
-from ringraft.worker.task import ArgumentError
 
 Array = npt.NDArray[np.float32]
 Batch = tuple[Array, Array, npt.NDArray[np.bool_], Array]

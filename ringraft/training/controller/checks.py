@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import msgpack
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.commands import NoteCheck
 from ringraft.state.model import NewItem, Origin, Purpose
@@ -24,7 +25,6 @@ from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.planning import PLANNER_FAULTS
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.statistics import Decision
-from ringraft.worker.task import ArgumentError
 
 
 def advance(tables: Tables, key: str) -> NoteCheck | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.state import view
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
@@ -15,14 +16,13 @@ from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, s
 from ringraft.state.training.decide.dataset import DATASETS_MAX
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
+from ringraft.training.catalog import GAME_REMOVED
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
 from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
 from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.stages.resolve import GAME_REMOVED
-from ringraft.worker.task import ArgumentError
 
 WORKERS_SHOWN: Final = 8
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgpack
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games.loop_settings import SETTINGS, changed, is_restored
 from ringraft.games.loop_traits import Stage
 from ringraft.state.commands import ChangeLoop, ControlLoop, ExcludeGames, RecoverLoop, RestoreGame, RollBack
@@ -27,7 +28,6 @@ from ringraft.state.training.games import versions_of
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.planners.loop import Loop
-from ringraft.worker.task import ArgumentError
 
 WHY_EXCLUDED: Final = "played with settings or code that were taken back"
 

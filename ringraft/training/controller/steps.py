@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Checker
 from ringraft.games.loop_settings import changed
@@ -29,7 +30,6 @@ from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Standing
 from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
 from ringraft.training.planners.steps import Step
-from ringraft.worker.task import ArgumentError
 
 STEPS_AT_ONCE: Final = 16
 """The most steps of a run that are computed without a pause. A user may start thousands of gauntlets."""

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games.description import PLAYERS_DEFAULT, Description
 from ringraft.games.loop_settings import LoopSettings, changed
 from ringraft.state.commands import ChangeLoop
@@ -32,7 +33,6 @@ from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.planners.loop import Loop
 from ringraft.training.registered_games import faults_of, registered
-from ringraft.worker.task import ArgumentError
 
 NAMED_MAX: Final = 10
 """The most obstacles in a refusal, and the most warnings in an answer."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import UNNAMED as UNNAMED
 from ringraft.games.loop_settings import fields_where
 from ringraft.responses.parts import Json
@@ -12,7 +13,6 @@ from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.planners.loop import Loop
-from ringraft.worker.task import ArgumentError
 
 NAMES_SHOWN: Final = 10
 COMPARED: Final = fields_where(lambda setting: setting.traits.is_compared)

@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker
 from ringraft.responses.parts import Json
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.steps import FinishedItem, Reporter
-from ringraft.worker.task import ArgumentError
 
 STEPS_FOLLOWED_MAX = 2000
 """The maximum number of plan steps that a status request follows. The longest search has 1501 if all steps fail."""

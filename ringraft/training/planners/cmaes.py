@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Field, Integer, Number, Object
 from ringraft.games.arguments import PARAMS, PLAYERS, POPULATION_MAX
@@ -22,7 +23,6 @@ from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.steps import OPTIMISER_FIELD, FinishedItem, Step
 from ringraft.training.seeds import derived_seed
-from ringraft.worker.task import ArgumentError
 
 DIMENSIONS_MAX: Final = 512
 """Maximum number of weights. The optimiser's matrices grow quadratically, and are stored in one file."""

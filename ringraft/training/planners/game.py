@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games.description import Description, players_of
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training import catalog
-from ringraft.worker.task import ArgumentError
 
 GAME_KEYS: Final = (
     "board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements", "name",

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.games import repeats
 from ringraft.games.arguments import (
@@ -55,7 +56,6 @@ from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_st
 from ringraft.training.ratings import agreement
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
-from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
 TURNS: Final = 1000

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import Object
 from ringraft.games.arguments import GAMES_MAX, GAMES_PER_ITEM, JUDGING_FIELDS
 from ringraft.games.loop_settings import SETTINGS, WINDOW, LoopSettings
@@ -15,7 +16,6 @@ from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed
-from ringraft.worker.task import ArgumentError
 
 PLAY_ITEMS: Final = STEPS_MAX // 2
 """By default a generation has at most so many self-play items, which leaves room in its step for the rating games."""

@@ -1,4 +1,4 @@
-"""The executor of ``plan`` items, and the table of planners."""
+"""The table of planners, and how a step of one is computed and reported."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ringraft.base.atomic_file import write_durably
+from ringraft.base.endings import ArgumentError, Outcome
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.rounds import planner as rounds
@@ -21,7 +21,6 @@ from ringraft.training.planners.steps import (
     Planner,
     Step,
 )
-from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
 PLANNERS: Final[Mapping[str, Planner]] = {
     "cmaes": cmaes.plan,
@@ -31,19 +30,6 @@ PLANNERS: Final[Mapping[str, Planner]] = {
 }
 PLANNER_FAULTS: Final = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError)
 """What a planner raises if its config was not written by the API or by an earlier step."""
-
-
-def run(task: Task) -> Outcome:
-    """The executor of ``plan``: runs the named planner on the results of the item's dependencies."""
-    config = task.config
-    if isinstance(name := config.get(OPTIMISER_FIELD), str):
-        with task.file(name).open("rb") as file:
-            config = with_optimiser(config, file.read(OPTIMISER_BYTES_MAX + 1))
-    outcome = outcome_of(task.work_id, config, task.dependencies(), task.best())
-    if (saved := optimiser_file(task.work_id, outcome)) is None:
-        return outcome
-    write_durably(path := task.output_dir / saved[0], saved[1])
-    return with_optimiser_file(outcome, artifact(path))
 
 
 def outcome_of(

@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
 from ringraft.state.training.match_counts import COUNTS, read_shared, void_games
 from ringraft.training.ratings.statistics import Tally
-from ringraft.worker.task import ArgumentError
 
 STEPS_MAX: Final = 1000
 """Maximum items that one step adds. A larger plan proceeds in rounds."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
 from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
@@ -29,7 +30,6 @@ from ringraft.training.planners.pairing import (
 )
 from ringraft.training.planners.steps import FinishedItem, Step
 from ringraft.training.seeds import derived_seed, mixed_seed
-from ringraft.worker.task import ArgumentError
 
 REPLAYS: Final = 2
 """Maximum replays of a failed match. Each replay is a new item with its own attempts."""

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.games import repeats
-from ringraft.games.check import Play, Seating
 from ringraft.state.training.match_counts import COUNTS, read_shared, void_games
 from ringraft.training.ratings.statistics import Tally, between_two, is_uneven, wilson
+from ringraft.worker.games.check import Play, Seating
 
 GAMES: Final = 400
 """Enough to show most programs that give the candidate 100 Elo."""

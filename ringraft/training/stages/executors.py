@@ -13,12 +13,12 @@ from ringraft.base import approval
 from ringraft.base.extras import missing_for_built_in_games
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import INPUTS
-from ringraft.games.stage import with_stage
 from ringraft.training import catalog
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.steps import OPTIMISER_FIELD
 from ringraft.training.stages import resolve
 from ringraft.worker.executors import Executor, Executors, Resolved
+from ringraft.worker.games.stage import with_stage
 from ringraft.worker.reporting.reports import Cluster
 
 Resolver = Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]]
@@ -36,7 +36,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
     absent = missing_for_built_in_games()
     plan = Executor(
         WORK_TYPE,
-        entry_point="ringraft.training.planners.planning:run",
+        entry_point="ringraft.training.stages.plan:run",
         inputs=(OPTIMISER_FIELD,),
         resolve=resolve.plan,
         warm=True,

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.client import ApiError
 from ringraft.games.description import Description, players_of
 from ringraft.games.manifest import TOTALS
@@ -18,7 +19,6 @@ from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reporting.reports import Cluster
-from ringraft.worker.task import ArgumentError
 
 READS_AT_ONCE: Final = 16
 """Maximum number of a plan's dependencies that are read concurrently."""
@@ -26,7 +26,6 @@ ROUND_MODELS: Final = 4
 """The number of newest models that play in a tournament item without ``seats``."""
 FACTS: Final = ("generation", "newest_generation", "generations", "choices")
 """What a planner is told about generations, as ``/models/{config}`` has it."""
-GAME_REMOVED: Final = "game {} was removed: run 'ringraft game add DIR' and start again"
 NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or name files"
 NO_MODEL: Final = "no model of {} has been trained: add a training item first, or name the players in the config"
 
@@ -39,7 +38,7 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
     game = catalog.of_plan(config)
     described = await _described(cluster, game, config)
     if not described:
-        raise ArgumentError(GAME_REMOVED.format(config["board_type"]))
+        raise ArgumentError(catalog.GAME_REMOVED.format(config["board_type"]))
     found: dict[str, Any] = {}
     names = item.get("depends_on") or []
     for start in range(0, len(names), READS_AT_ONCE):

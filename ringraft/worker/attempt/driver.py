@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
+from ringraft.base.item_fields import GRACE_DEFAULT_S
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.traffic import CAUSE, loop_id_of
@@ -69,7 +70,7 @@ from ringraft.worker.process.run_files import (
     note_finished,
     read_progress,
 )
-from ringraft.worker.process.stopping import GRACE_S, Stopper
+from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.process.supervisor import Program, has_diverged
 from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.batches import Batches
@@ -239,7 +240,7 @@ class Attempt:
         for instruction in instructions:
             match instruction:
                 case Signal(grace_s):
-                    self._stopper.stop(GRACE_S if grace_s is None else grace_s)
+                    self._stopper.stop(GRACE_DEFAULT_S if grace_s is None else grace_s)
                 case Do.ABORT_STEP if not self._is_aborted:
                     self._is_aborted = True
                     self.task.cancel()

@@ -8,15 +8,14 @@ import os
 import secrets
 import stat
 import tarfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from pathspec import GitIgnoreSpec
-
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
+from ringraft.games.data_patterns import data_matcher
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
@@ -101,11 +100,6 @@ def find_artifacts(listed: list[Any], sources: Sources, *, is_partial: bool = Fa
     except OSError as error:
         raise NoSuchFile(str(error)) from error
     return found
-
-
-def data_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
-    """Return the test whether a relative path matches ``patterns``, which are as in .gitignore. Raises ValueError."""
-    return GitIgnoreSpec.from_lines((one.removeprefix("./") for one in patterns), backend="simple").match_file
 
 
 def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artifact]:

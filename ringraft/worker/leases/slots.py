@@ -6,12 +6,12 @@ import asyncio
 import logging
 from typing import Any, Final
 
+from ringraft.base.item_fields import GRACE_DEFAULT_S
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.states import Drain, Phase, Stop
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
-from ringraft.worker.process.stopping import GRACE_S
 from ringraft.worker.reporting.capture import CLOSE_S
 
 logger = logging.getLogger(__name__)
@@ -93,7 +93,7 @@ class Slots:
         """An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends."""
         task, grace_s, left_s = attempt.task, attempt.state.grace_s, drain_s
         if grace_s is None:
-            grace_s = left_s = min(GRACE_S, drain_s / 2)
+            grace_s = left_s = min(GRACE_DEFAULT_S, drain_s / 2)
             await asyncio.wait({task}, timeout=drain_s - grace_s)
         if not at_once and not task.done():
             attempt.handle(Drain(grace_s))

@@ -5,10 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Final, Protocol
-
-GRACE_S: Final = 2.0
-"""The default grace period, used unless the item, its stage or its executor sets one."""
+from typing import Protocol
 
 
 class Process(Protocol):

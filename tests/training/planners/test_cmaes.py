@@ -15,8 +15,9 @@ from ringraft.base.schema import Checker
 from ringraft.data.store import Store
 from ringraft.training.builtin.arguments import FITNESS
 from ringraft.training.plan_item import plan_item
-from ringraft.training.planners import cmaes, planning
+from ringraft.training.planners import cmaes
 from ringraft.training.planners.steps import OPTIMISER_FIELD, FinishedItem
+from ringraft.training.stages import plan as executor
 from ringraft.worker.task import SURROUNDINGS_FILE, FileMissing, Task
 from tests.training.queue_model import PlanQueue
 from tests.wording import Naming
@@ -142,7 +143,7 @@ def test_optimiser_state_passes_between_steps_as_a_file(tmp_path: Path) -> None:
     asked = {"planner": "cmaes", "population": 4, "generations": 2, "seed": 1}
     inline = cmaes.plan("one", asked, {})
     for _ in range(2):
-        outcome = planning.run(Task("one", "plan", 1, asked, scratch, output, store.root))
+        outcome = executor.run(Task("one", "plan", 1, asked, scratch, output, store.root))
         assert outcome.then is not None and inline.then is not None
         (made,) = outcome.artifacts
         assert outcome.then["config"] == {**inline.then["config"], OPTIMISER_FIELD: made["sha256"]}, (
@@ -153,11 +154,11 @@ def test_optimiser_state_passes_between_steps_as_a_file(tmp_path: Path) -> None:
     (scratch / SURROUNDINGS_FILE).write_text(json.dumps({"dependencies": done}))
     following = Task(outcome.then["work_id"], "plan", 1, outcome.then["config"], scratch, output, store.root)
     with pytest.raises(FileMissing):
-        planning.run(following)
+        executor.run(following)
     store.keep(Path(made["path"]))
     ended = {name: FinishedItem.of(item) for name, item in done.items()}
     after = cmaes.plan(following.work_id, inline.then["config"], ended)
-    assert planning.run(following).result == after.result
+    assert executor.run(following).result == after.result
 
 
 def tune(dimensions, fitness, **body):

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.games.results import winners_share
 from ringraft.training.planners.pairing import (
     Match,
     Played,
@@ -16,6 +15,7 @@ from ringraft.training.planners.pairing import (
     swiss_round,
     swiss_rounds,
 )
+from ringraft.worker.games.results import winners_share
 
 
 def agents(count: int) -> list[str]:

@@ -10,9 +10,9 @@ import pytest
 from ringraft.base import packed_directory
 from ringraft.base.bundle import pack
 from ringraft.data.store import Store
-from ringraft.games import check
 from ringraft.worker.files import opened
 from ringraft.worker.files.shared_inputs import SHARED_BYTES_MIN
+from ringraft.worker.games import check
 from tests.waiting import until
 from tests.worker.kit import Config
 

@@ -10,7 +10,7 @@ from ringraft.api.server import strictjson
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Body
 from ringraft.auth.problems import Problem
-from ringraft.base.endings import Outcome, completion
+from ringraft.base.endings import ArgumentError, Outcome, completion
 from ringraft.base.extras import missing_extra
 from ringraft.base.filenames import FileName
 from ringraft.base.payload import NotStorable
@@ -24,7 +24,6 @@ from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.training.controller import inputs
 from ringraft.training.planners import planning
 from ringraft.training.planners.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD, FinishedItem
-from ringraft.worker.task import ArgumentError
 
 
 def is_computed_here(new: NewItem) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError
 from ringraft.games import repeats
 from ringraft.games.loop_settings import LoopSettings, changed
 from ringraft.state.legacy import file_lists, ids
@@ -37,7 +38,6 @@ from ringraft.training.planners.rounds.reports import report_final, report_gener
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step
 from ringraft.training.ratings import agreement
 from ringraft.training.ratings.statistics import Decision, Tally
-from ringraft.worker.task import ArgumentError
 
 GENERATIONS_SHOWN: Final = 100
 """Maximum generations in the history, which is stored in the plan's config and so must stay small."""

@@ -20,7 +20,8 @@ from ringraft.base.endings import AttemptFailure
 from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
-from ringraft.games import manifest, stage, unread, viewer
+from ringraft.games import manifest, viewer
+from ringraft.games.data_patterns import data_matcher
 from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.work_types import STAGE_NAMES
@@ -31,9 +32,10 @@ from ringraft.state.training.results import is_viewer_file
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import workdir
-from ringraft.worker.files.artifacts import Found, data_matcher, find_artifacts
+from ringraft.worker.files.artifacts import Found, find_artifacts
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, scan
 from ringraft.worker.files.trainer_state import check_size
+from ringraft.worker.games import stage, unread
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.plan import UNREAD_INPUTS
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from ringraft.games import check
 from ringraft.training.ratings.seating import check_seats
-from tests.games import test_stage
-from tests.games.test_stage import PAIR, RECORD, lines, run
+from ringraft.worker.games import check
+from tests.worker.games import test_stage
+from tests.worker.games.test_stage import PAIR, RECORD, lines, run
 
 task = test_stage.task
 SEATED = """

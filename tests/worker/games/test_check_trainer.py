@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.games import test_check
+from tests.worker.games import test_check
 
 cli = test_check.cli
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.games import stage
+from ringraft.worker.games import stage
 from ringraft.worker.task import ArgumentError
 
 

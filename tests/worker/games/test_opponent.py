@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from ringraft.games import check, manifest
-from tests.games import test_stage
-from tests.games.test_stage import RECORD, A, B, lines, run
+from ringraft.games import manifest
+from ringraft.worker.games import check
 from tests.wording import Naming
+from tests.worker.games import test_stage
+from tests.worker.games.test_stage import RECORD, A, B, lines, run
 
 task = test_stage.task
 PLAY = {"command": ["play", "{opponent}"]}

@@ -8,7 +8,8 @@ import pytest
 
 from ringraft.base import shipped
 from ringraft.cli.main import main
-from ringraft.games import check, manifest
+from ringraft.games import manifest
+from ringraft.worker.games import check
 
 
 @pytest.fixture

@@ -19,10 +19,9 @@ from typing import Any, Final, NamedTuple
 from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import command, manifest, unread
+from ringraft.games import command, manifest
 from ringraft.games.description import why_fixed
 from ringraft.games.manifest import FILE_NAME, SIMULATIONS, TOTALS, Manifest, ManifestError, Stage
-from ringraft.games.results import Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.match_counts import count_places
@@ -31,6 +30,8 @@ from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.games import unread
+from ringraft.worker.games.results import Run, stored, winners_share
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Note, Steps
 from ringraft.worker.process.fork_server import RESULT_FILE

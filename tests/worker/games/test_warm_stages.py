@@ -8,9 +8,10 @@ import sys
 import pytest
 
 from ringraft.base.endings import AttemptFailure
-from ringraft.games import check, manifest, stage
+from ringraft.games import manifest
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.workdir import Prepared
+from ringraft.worker.games import check, stage
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import RunContext

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from ringraft.base.filenames import OVERFLOW_NAME
-from ringraft.games import check, stage
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.artifacts import find_artifacts
 from ringraft.worker.files.workdir import Prepared
+from ringraft.worker.games import check, stage
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.supervisor import Program
