@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from ringraft.base.schema import ID, Checker
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.training.declaration import Declaration
 
 PLAYERS_DEFAULT: Final = 2
 OPTIONS: Final = ("simulations", "first_simulations", "epochs")
@@ -25,8 +26,6 @@ _is_id = ID.predicate()
 class Tuning:
     """What a CMA-ES search must know about a game's ``tune`` stage."""
 
-    weights: tuple[float, ...] = ()
-    """The initial weights, if the game has them."""
     features: tuple[str, ...] = ()
     """The names of the weights, if the game has them."""
     weight_max: float | None = None
@@ -39,29 +38,21 @@ class Tuning:
     """Returns why a search with these parameters cannot start from these weights, or None."""
 
 
-@dataclass(frozen=True, slots=True)
-class Description:
+@dataclass(frozen=True, kw_only=True)
+class Description(Declaration):
     """A game. The default of each field is its value for a game of which the cluster knows only the name."""
 
     name: str
     source: str
     """Where the game comes from, as the API shows it."""
-    players: tuple[int, ...] = ()
-    """The allowed numbers of players, the default first. Empty allows any."""
     stages: tuple[str, ...] = tuple(dict.fromkeys(STAGE_NAMES.values()))
     arguments: Mapping[str, Checker] = field(default_factory=dict)
     """The config schemas by work type. An item of another type is checked only by its worker."""
     agents: tuple[str, ...] = ("random",)
     """Opponents that are not models. The first anchors the ratings. Empty until they are read from the cluster."""
     is_agent: Callable[[str], bool] = lambda agent: True
-    params: Params = field(default_factory=dict)
-    """The game's parameters with their defaults."""
-    boards: Mapping[str, Params] = field(default_factory=dict)
-    """The values of parameters on each of the game's boards. The first board is the default."""
     fixed_params: frozenset[str] = frozenset()
     """In the description of a board, the parameters that no request may set."""
-    match_params: tuple[str, ...] | None = None
-    """The parameters that change how a variant's matches are played. None if the match gets all and may use any."""
     params_faults: Callable[[int | None, Params], list[str]] = lambda players, params: []
     options: tuple[str, ...] = OPTIONS
     """The options of a plan that its items take as config fields. Any other must be one of ``params``."""
@@ -73,16 +64,6 @@ class Description:
     """Whether a loop without ``model`` starts from the best model."""
     pairs_openings: bool = False
     """Whether an opening follows from the seed and the game's number alone, so that items can share it."""
-    gate: bool = True
-    """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
-    takes_simulations: bool = False
-    """Whether game.yaml lets the players of a match be ``MODEL@SIMULATIONS``, which ``is_agent`` does not cover."""
-    trainer_plays: bool = False
-    """Whether the game has no self-play, because its trainer plays its own games."""
-    opponent_types: tuple[str, ...] = ()
-    """The work types whose stages take an opponent from a loop's league."""
-    loop_defaults: Params = field(default_factory=dict)
-    """The fields that a new loop gets if its request omits them."""
     item_fields: Params = field(default_factory=dict)
     """The fields that an item's config gets if it omits them."""
     plan_fields: Params = field(default_factory=dict)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
+
+from pathspec import GitIgnoreSpec
 
 from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_DEFAULT_S, GRACE_S, REQUIREMENTS, TIMEOUT_S
@@ -30,13 +32,15 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document, releases
-from ringraft.games.data_patterns import data_matcher
+from ringraft.games.arguments import OPPONENT_TYPES
 from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
+from ringraft.state.training.declaration import Declaration
 from ringraft.state.training.releases import FIRST_WITH_GAMES
 
 FILE_NAME: Final = "game.yaml"
@@ -323,6 +327,33 @@ class Manifest:
         return names.isdisjoint((*WINDOW, *TOTALS))
 
 
+def declaration_of(game: Manifest) -> Declaration:
+    """Return the part of a game.yaml that the cluster stores."""
+    match, tune = game.stages.get("match"), game.stages.get("tune")
+    return Declaration(
+        players=game.players,
+        stages=tuple(game.stages),
+        params=game.params,
+        match_params=_used_params(game, match),
+        match_placeholders=tuple(sorted(match.placeholders & {"agents", "first_game"})) if match else (),
+        state_with_model=game.has_state and "model" in game.stages["train"].placeholders,
+        play_params=_used_params(game, game.stages.get("selfplay")),
+        takes_simulations=bool(match and match.simulations),
+        trainer_plays=game.trainer_plays,
+        opponent_types=tuple(name for name in OPPONENT_TYPES if STAGE_NAMES[name] in game.opponent_stages),
+        loop_defaults=game.loop or {},
+        boards={name: board.params for name, board in game.boards.items()},
+        gate=game.gate,
+        weights=tune.weights if tune else None,
+    )
+
+
+def _used_params(game: Manifest, stage: Stage | None) -> tuple[str, ...] | None:
+    if stage is None or stage.warm:
+        return None
+    return tuple(name for name in game.params if f"params.{name}" in stage.placeholders)
+
+
 def load(directory: Path) -> Manifest:
     """Read the game.yaml at the top of ``directory``. Raises ManifestError."""
     path = directory / FILE_NAME
@@ -547,6 +578,11 @@ def _names_opponent(stage: Mapping[str, Any]) -> bool:
         return any("opponent" in commands.placeholders(argument) for argument in _command(stage.get("command", "true")))
     except ValueError:
         return True  # The command has a fault of its own.
+
+
+def data_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
+    """Return the test whether a relative path matches ``patterns``, which are as in .gitignore. Raises ValueError."""
+    return GitIgnoreSpec.from_lines((line.removeprefix("./") for line in patterns), backend="simple").match_file
 
 
 def _pattern_fault(pattern: str) -> str | None:

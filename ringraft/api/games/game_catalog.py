@@ -6,47 +6,13 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 
-import msgpack
-
 from ringraft.base.schema import nearest, shown
-from ringraft.games.arguments import OPPONENT_TYPES
 from ringraft.games.description import Description
-from ringraft.games.manifest import Manifest
-from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, game_named
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.games import has_own_executor, offered_games
 from ringraft.training import catalog
-from ringraft.training.registered_games import faults_of as faults_of
-from ringraft.training.registered_games import registered as registered
-
-
-def description(manifest: Manifest) -> bytes:
-    """The part of a game.yaml that is stored in the log. ``registered`` decodes it."""
-    tune = manifest.stages.get("tune")
-    value: dict[str, Any] = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
-    gate = {} if manifest.gate else {"gate": False}
-    if (match := manifest.stages.get("match")) is not None and not match.warm:
-        value["match_params"] = [name for name in manifest.params if f"params.{name}" in match.placeholders]
-    if match is not None and (used := sorted(match.placeholders & {"agents", "first_game"})):
-        value["match_placeholders"] = used
-    if manifest.has_state and "model" in manifest.stages["train"].placeholders:
-        value["state_with_model"] = True
-    if (play := manifest.stages.get("selfplay")) is not None and not play.warm:
-        value["play_params"] = [name for name in manifest.params if f"params.{name}" in play.placeholders]
-    if match is not None and match.simulations:
-        value["takes_simulations"] = True
-    if manifest.trainer_plays:
-        value["trainer_plays"] = True
-    if stages := manifest.opponent_stages:
-        value["opponent_types"] = [work_type for work_type in OPPONENT_TYPES if STAGE_NAMES[work_type] in stages]
-    if manifest.loop:
-        value["loop"] = manifest.loop
-    if manifest.boards:
-        value["boards"] = {name: board.params for name, board in manifest.boards.items()}
-    packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
-    return packed
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Description | None:
@@ -57,7 +23,7 @@ def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Descripti
     """
     record = game_named(tables, name)
     if record is not None:
-        return registered(record, name)
+        return catalog.registered(record, name)
     if name not in catalog.RESERVED and any(has_own_executor(tables, work_type, name) for work_type in work_types):
         return catalog.named(name, catalog.EXECUTOR)
     return catalog.GAMES.get(name)
@@ -90,7 +56,7 @@ def of_config(tables: Tables | None, config: Mapping[str, Any]) -> Description:
     """The game that an item's config names. The name may be unknown, missing or invalid."""
     name = config.get("board_type")
     if tables is not None and tables.games and type(name) is str and (record := game_named(tables, name)):
-        return registered(record, name)
+        return catalog.registered(record, name)
     return catalog.named(name)
 
 

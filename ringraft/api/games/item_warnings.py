@@ -57,7 +57,7 @@ def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, 
         return []
     if not checker.accepts(config):
         return checker.faults(config, "/config")[:WARNINGS_MAX]
-    faults = game_catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
+    faults = catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
     if not faults and (hint := missing_extra_hint(tables, work_type, name)):
         faults = [Fault("/config/board_type", hint, "unsatisfiable")]
     if faults or waits or work_type == "selfplay" or (work_type == "training" and game.trainer_plays):

@@ -122,7 +122,7 @@ def _uses_state(tables: Tables, key: str) -> bool:
 
 def _reads_only_state(tables: Tables, key: str) -> bool:
     game = game_of(tables, TRAINING, key.partition(SEPARATOR)[0])
-    return game is not None and game.has_state and not unpacked_map(game.description).get("state_with_model")
+    return game is not None and game.has_state and not game.declaration.state_with_model
 
 
 def _generation_name(tables: Tables, key: str, model: bytes) -> str:

@@ -33,6 +33,7 @@ from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
+from ringraft.state.training import declaration
 from ringraft.state.training.boards import BOARD_SEPARATOR, game_named, registered_name
 from ringraft.state.training.datasets import SEPARATOR, has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
@@ -146,7 +147,7 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
         bundle=bytes.fromhex(sha256),
         agents=game.agents,
         stages=stages,
-        description=game_catalog.description(game),
+        description=declaration.encode(manifest.declaration_of(game)),
         by=principal.name,
         graces=graces,
         has_state=game.has_state,
@@ -209,7 +210,7 @@ def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
         return warnings
     used = {key.partition(SEPARATOR)[0] for key in (*tables.configs, *tables.lineages, *tables.datasets)}
     for board in (game.on_board(name) for name in game.boards if name in current.boards):
-        before = game_catalog.registered(current, board.board_type)
+        before = catalog.registered(current, board.board_type)
         names = sorted((before.fixed_params | game.board_params) & before.params.keys() & board.params.keys())
         changed = [
             f"{name} from {shown(before.params[name])} to {shown(board.params[name])}"
@@ -289,7 +290,7 @@ async def games(call: Call) -> Page[Game]:
     tables = call.node.replica.machine.tables
     known = {
         **catalog.GAMES,
-        **{name: game_catalog.registered(record) for name, record in tables.games.items()},
+        **{name: catalog.registered(record) for name, record in tables.games.items()},
     }
     found, next_cursor = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
     return {"items": [_view(tables, each) for each in found], "next_cursor": next_cursor}
@@ -302,7 +303,7 @@ async def game(call: Call) -> Game:
     if found is None:
         raise Problem("not_found", game_catalog.why_unknown(tables, call.params["name"]))
     record = game_named(tables, found.name)
-    return _view(tables, found if record is None else game_catalog.registered(record))
+    return _view(tables, found if record is None else catalog.registered(record))
 
 
 def _view(tables: Tables, known: Description) -> Game:

@@ -156,11 +156,11 @@ class Plans:
             raise self._refusal(tables, game, body, variant, faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         faults = _as_params(game, config)
-        faults = game_catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
+        faults = catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
         if faults:
             raise self._refusal(tables, game, body, variant, faults)
-        if game.tuning.weights and self._kind.name == "cmaes" and "dimensions" not in config:
-            config.setdefault("mean", list(game.tuning.weights))
+        if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
+            config.setdefault("mean", list(game.weights))
         try:
             self._kind.check(config)
         except ArgumentError as fault:

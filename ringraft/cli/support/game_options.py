@@ -10,7 +10,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 
 CHECK_GAMES = 4
 CHECK_GAMES_MAX = 1_000_000_000
-"""The default and maximum of ``--games``. They are copied from ``ringraft.games``, which is too slow for ``--help``."""
+"""The default and maximum of ``--games``. They are copied from ``worker.games``, which is too slow for ``--help``."""
 
 games_option = click.option(
     "--games",

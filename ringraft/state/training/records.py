@@ -22,6 +22,7 @@ from ringraft.state.model import (
 )
 from ringraft.state.queue.records import ACTIVE, PAUSED
 from ringraft.state.schedules.records import ScheduleTables
+from ringraft.state.training.declaration import Declaration, decode
 from ringraft.state.training.totals import NO_TOTALS, Totals
 
 Use = tuple[int, int, int]
@@ -758,7 +759,7 @@ class GameRecord(Stored):
     """The game's named opponents. The first has a fixed rating, which anchors the Elo scale."""
     stages: tuple[StageDefaults, ...]
     description: bytes
-    """The packed settings that the API shows and validates against. The state machine does not read them."""
+    """The stored form of ``declaration``."""
     by: str
     added_wall_ms: int
     graces: tuple[tuple[str, int], ...] = ()
@@ -780,6 +781,10 @@ class GameRecord(Stored):
     needs_release_6: Annotated[bool, Since(10)] = False
     needs_release: Annotated[int, Since(11)] = 0
     """Read ``oldest_release`` instead of this, ``needs_release_6``, ``has_loop_section`` or ``has_new_fields``."""
+
+    @property
+    def declaration(self) -> Declaration:
+        return decode(self.description)
 
     @property
     def oldest_release(self) -> int:

@@ -67,14 +67,14 @@ def _described(name: str, counts: tuple[int, ...], defaults: Params) -> Descript
         return [found.removeprefix("params").lstrip(":. ")] if isinstance(found, str) else []
 
     return Description(
-        name,
-        SOURCE,
-        counts,
-        ("selfplay", "train", "match", *(("tune",) if name == TUNED_GAME else ())),
-        _ARGUMENTS,
-        BASELINES,
-        _is_agent,
-        defaults,
+        name=name,
+        source=SOURCE,
+        players=counts,
+        stages=("selfplay", "train", "match", *(("tune",) if name == TUNED_GAME else ())),
+        arguments=_ARGUMENTS,
+        agents=BASELINES,
+        is_agent=_is_agent,
+        params=defaults,
         match_params=(),
         params_faults=params_faults,
         defaults=DEFAULTS,

@@ -132,7 +132,7 @@ def _read_match_program(tables: Tables, config: dict[str, Any], variant: str) ->
     source, registered = catalog.of_plan(config).source, game_of_variant(tables, variant)
     if source != catalog.BUNDLE or registered is None:
         return {"program_seats": source != catalog.BUILT_IN}
-    placeholders = unpacked_map(registered.description).get("match_placeholders", ())
+    placeholders = registered.declaration.match_placeholders
     return {"program_seats": "agents" not in placeholders, "takes_first_game": "first_game" in placeholders}
 
 
@@ -143,4 +143,4 @@ def _has_gate(tables: Tables, config: dict[str, Any], variant: str) -> bool:
     registered = game_of_variant(tables, variant)
     if registered is None:
         raise ArgumentError(GAME_REMOVED.format(game.name))
-    return bool(unpacked_map(registered.description).get("gate", True))
+    return registered.declaration.gate

@@ -150,7 +150,7 @@ def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
     settings = settings_of(loop)
     work_types: Sequence[str] = ()
     if (game := game_of_variant(tables, loop.class_key)) is not None:
-        work_types = unpacked_map(game.description).get("opponent_types", ())
+        work_types = game.declaration.opponent_types
     elif settings.league_names and config_of(loop).get("source") == catalog.EXECUTOR:
         work_types = ("selfplay",)
     return tuple(each for each in work_types if each != "selfplay" or not settings.games_from)

@@ -152,7 +152,7 @@ def _reaches_self_play(tables: Tables, loop: LoopRecord, difference: Difference)
     if not difference.name.startswith(PARAMS_PREFIX):
         return difference.name in SETTINGS and Stage.SELFPLAY in SETTINGS[difference.name].affects
     game = game_of_variant(tables, loop.class_key)
-    used = None if game is None else unpacked_map(game.description).get("play_params")
+    used = None if game is None else game.declaration.play_params
     return used is None or difference.name.removeprefix(PARAMS_PREFIX) in used
 
 

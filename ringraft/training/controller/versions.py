@@ -28,11 +28,11 @@ from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
 from ringraft.state.training.loops import TRAINER_PLAYS_SINCE
 from ringraft.training import catalog
+from ringraft.training.catalog import faults_of, registered
 from ringraft.training.controller.orders import order_of
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.planners.loop import Loop
-from ringraft.training.registered_games import faults_of, registered
 
 NAMED_MAX: Final = 10
 """The most obstacles in a refusal, and the most warnings in an answer."""

@@ -7,7 +7,6 @@ from typing import Any
 
 from ringraft.games.loop_settings import SETTINGS, is_restored
 from ringraft.responses.parts import RunChange
-from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations, protection
@@ -81,7 +80,6 @@ def settings_at(tables: Tables, key: str, number: int) -> dict[str, Any]:
     settings.pop("trainer_plays", None)  # A loop's config has this fact about its game beside the settings.
     for game in versions_of(tables, registered_name(tables, loop.class_key)):
         if game.version == generation.game_version:
-            described = unpacked_map(game.description)
-            of_board = described.get("boards", {}).get(board_of(tables, loop.key))
-            settings = changes.named_params(described.get("params")) | changes.named_params(of_board) | settings
+            of_board = game.declaration.boards.get(board_of(tables, loop.key))
+            settings = changes.named_params(game.declaration.params) | changes.named_params(of_board) | settings
     return dict(sorted(settings.items()))

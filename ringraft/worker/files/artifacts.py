@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
-from ringraft.games.data_patterns import data_matcher
+from ringraft.games.manifest import data_matcher
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 

@@ -21,9 +21,8 @@ from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import manifest, viewer
-from ringraft.games.data_patterns import data_matcher
 from ringraft.games.document import Plain
-from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
+from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats

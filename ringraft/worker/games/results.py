@@ -23,7 +23,7 @@ from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
 from ringraft.games import repeats
-from ringraft.games.data_patterns import data_matcher
+from ringraft.games.manifest import data_matcher
 from ringraft.state.training.match_counts import COUNTS, read_shared
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.scratch import remove_tree

@@ -40,7 +40,7 @@ def test_parameters_are_part_of_the_config_key(config, key, game):
 
 
 def test_parameters_of_a_registered_game_are_not_part_of_its_config_key():
-    assert catalog.registered("go").variant({"params": {"board_size": 9}}) == "go_2p"
+    assert catalog.named("go", catalog.BUNDLE).variant({"params": {"board_size": 9}}) == "go_2p"
 
 
 @pytest.mark.parametrize(

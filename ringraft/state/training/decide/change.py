@@ -9,7 +9,6 @@ from typing import Any
 import msgpack
 
 from ringraft.state.cluster.decide import audit
-from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant, registered_name
@@ -33,7 +32,7 @@ Records = dict[RecordId, Any]
 def differences(tables: TrainingTables, loop: LoopRecord, new: Mapping[str, Any]) -> list[Difference]:
     """Compare a loop's ``given_settings`` with ``new`` ones. A parameter that is not given has the game's default."""
     game = game_of_variant(tables, loop.class_key)
-    defaults = named_params(game and unpacked_map(game.description).get("params"))
+    defaults = named_params(game and game.declaration.params)
     old = given_settings(loop)
     found = (
         Difference(name, old.get(name, defaults.get(name)), new.get(name, defaults.get(name)), name in old)

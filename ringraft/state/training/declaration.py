@@ -1,0 +1,66 @@
+"""What the log keeps of a game.yaml, and the only code that knows its stored form. ``games.description`` extends it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.state.payloads import unpacked_map
+
+_STORED_NAMES: Final = {"loop_defaults": "loop"}
+_ALWAYS_STORED: Final = ("players", "stages", "params", "weights")
+"""Voters of earlier releases expect these. Any other field is left out if it has its default."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Declaration:
+    players: tuple[int, ...] = ()
+    """The allowed numbers of players, the default first. Empty allows any."""
+    stages: tuple[str, ...] = ()
+    params: Mapping[str, Any] = field(default_factory=dict)
+    """The game's parameters with their defaults."""
+    match_params: tuple[str, ...] | None = None
+    """The parameters that change how a variant's matches are played. None if the match gets all and may use any."""
+    match_placeholders: tuple[str, ...] = ()
+    """Which of ``agents`` and ``first_game`` the match's command gets."""
+    state_with_model: bool = False
+    """Whether the train command gets a model beside its trainer's state."""
+    play_params: tuple[str, ...] | None = None
+    """The parameters that self-play uses. None if it gets all and may use any."""
+    takes_simulations: bool = False
+    """Whether game.yaml lets the players of a match be ``MODEL@SIMULATIONS``."""
+    trainer_plays: bool = False
+    """Whether the game has no self-play, because its trainer plays its own games."""
+    opponent_types: tuple[str, ...] = ()
+    """The work types whose stages take an opponent from a loop's league."""
+    loop_defaults: Mapping[str, Any] = field(default_factory=dict)
+    """The fields that a new loop gets if its request omits them."""
+    boards: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """The values of parameters on each of the game's boards. The first board is the default."""
+    gate: bool = True
+    """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
+    weights: tuple[float, ...] | None = None
+    """The vector that a search starts from, if the game has one."""
+
+
+def encode(declaration: Declaration) -> bytes:
+    """Return the stored form, which ``GameRecord.description`` holds."""
+    stored = {}
+    for name, default in vars(Declaration()).items():
+        if name in _ALWAYS_STORED or getattr(declaration, name) != default:
+            stored[_STORED_NAMES.get(name, name)] = getattr(declaration, name)
+    packed: bytes = msgpack.packb(stored)
+    return packed
+
+
+def decode(packed: bytes) -> Declaration:
+    """Return a stored declaration, without the fields of later releases. ``apply`` calls this, so it never raises."""
+    stored = unpacked_map(packed)
+    values: dict[str, Any] = {}
+    for name, default in vars(Declaration()).items():
+        value = stored.get(_STORED_NAMES.get(name, name), default)
+        values[name] = tuple(value) if isinstance(value, list) else value
+    return Declaration(**values)
