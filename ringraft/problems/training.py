@@ -9,12 +9,13 @@ from typing import Final
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
-from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LoopRecord
+from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LeagueMember, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.health import GamesUse, health_of
+from ringraft.training.history.league import proven_fault
 from ringraft.training.history.loops import run_or_id
 
 ENDED_SHOWN_MS: Final = 86_400_000
@@ -23,6 +24,7 @@ WASTING_TRAININGS_MIN: Final = 3
 """Fewer trainings that missed games may follow an import or an outage of the trainer."""
 TIMES_TRAINED_MAX: Final = 100
 """Chosen high, so that a trainer with ten epochs and a window of several generations gets no warning."""
+MEMBERS_NAMED_MAX: Final = 5
 EXCLUDED_MIN: Final = 20
 REPEATS_MIN: Final = 3
 REPEATED_SHARE_MIN: Final = 1 / 3
@@ -197,3 +199,32 @@ def _games_worn_out(training: Training) -> Problem | None:
         fix += f"train less often: {training.setting('num_games', games)}{lead}"
     cause = f"each game is trained on about {times:,.0f} times, so the model may learn them by heart"
     return training.problem(Kind.GAMES_WORN_OUT, WARNING, "wears its games out", cause, fix)
+
+
+def of_leagues(tables: Tables) -> Iterator[Problem]:
+    """Yield a problem for each league that leaves out members, because the items against them fail."""
+    for loop_id, record in tables.leagues.items():
+        loop = tables.loops[loop_id]
+        if loop.has_ended:
+            continue
+        names, failures = [], []
+        for member in record.league.members:
+            if (fault := proven_fault(tables, loop, member)) is not None:
+                names.append(_name_of(member))
+                failures.append(fault.newest)
+        if not names:
+            continue
+        listed = ", ".join(names[:MEMBERS_NAMED_MAX])
+        if len(names) > MEMBERS_NAMED_MAX:
+            listed += f" and {len(names) - MEMBERS_NAMED_MAX} more"
+        newest = max(failures, key=lambda failure: failure.log_ms)
+        cause = f"its items fail against {listed}, and work against others: {newest.error}"
+        fix = f"correct the program, and add the game again; read ringraft work logs {newest.work_id}"
+        training = Training(tables, loop.key, loop, is_running=True)
+        yield training.problem(Kind.OPPONENT_FAILS, WARNING, "leaves out opponents", cause, fix, None, loop_id)
+
+
+def _name_of(member: LeagueMember) -> str:
+    if member.run and member.generation:
+        return f"{member.run}@{member.generation}"
+    return member.agent

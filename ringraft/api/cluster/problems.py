@@ -20,7 +20,6 @@ from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
-from ringraft.problems.league import of_leagues
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.matches import of_gates, of_results
 from ringraft.problems.outliers import of_outliers
@@ -28,7 +27,7 @@ from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
 from ringraft.problems.strength import of_ratings, of_strength, still_open
-from ringraft.problems.training import of_training
+from ringraft.problems.training import of_leagues, of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
 from ringraft.training.history.lines import Verdicts

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import string
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from ringraft.cli.support.output import OutputFormat, as_text, output_format, wants_csv, wants_everything
 from ringraft.cli.support.quantity import Quantity
-from ringraft.cli.support.request import Cell
+from ringraft.cli.support.request import Cell, Rows
 
 HASH_CHARS = 12
 """Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
@@ -55,3 +55,27 @@ def _part(name: str, part: str) -> Cell:
 
 def pairs_text(values: Mapping[str, Any]) -> str:
     return " ".join(f"{name}={as_text(value)}" for name, value in values.items())
+
+
+def _member_name(member: Mapping[str, Any]) -> str:
+    """Name a member as a command takes it."""
+    if member["run"] and member["generation"]:
+        return f"{member['run']}@{member['generation']}"
+    return short_agent(member["agent"]) if member["agent"] else f"{member['run']} (no model yet)"
+
+
+def _member_share(member: Mapping[str, Any]) -> str:
+    return "fails" if member.get("failure") else f"{member['share']:.0%}"
+
+
+LEAGUE: Final = Rows(
+    "league",
+    {
+        "!OPPONENT": _member_name,
+        "KIND": "kind",
+        "!SHARE#": _member_share,
+        "SCORE#": lambda member: None if member["score"] is None else f"{member['score']:.2f}",
+        "GAMES#": lambda member: member["games"] or None,
+    },
+)
+"""The pool of opponents in ``loop status``."""

@@ -21,9 +21,10 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Commands, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
 from ringraft.cli.support.sizes import traffic_text
-from ringraft.cli.training import league, plans
+from ringraft.cli.training import plans
 from ringraft.cli.training.agents import (
     HASH_CHARS,
+    LEAGUE,
     interval_columns,
     pairs_text,
     rating_columns,
@@ -248,7 +249,7 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
     history_table = Rows("history", columns | {"+SHA-256": "model"})
-    return (history_table, league.TABLE) if shown.get("league") else (history_table,)
+    return (history_table, LEAGUE) if shown.get("league") else (history_table,)
 
 
 def _generation_of(report: Report, model: str | None) -> int | None:

@@ -4,9 +4,13 @@ A game's *lag* counts the trainings that lead from the model that played it to t
 follows that model's ancestors (``generations.line_of``), so rejected and abandoned models in between do not count. A
 game of any other model has no lag, and is never within a bound.
 
-The window enforces the bound: it leaves out the games that are too old (``datasets.window_for``). The rest only
-avoids playing such games. ``choose_player`` picks a model whose games will last, and the ``Cycle`` holds a training
-back until the games that would not outlast it have ended.
+The window enforces the bound: it leaves out the games that are too old (``datasets.window_for``), and the
+``Cycle`` counts only the others (``usable_games``). The rest avoids playing such games: ``choose_player`` picks a model
+whose games will last, and the ``Cycle`` holds a training back until the games that would not outlast it have ended.
+
+An endless loop asks this module at each claim (``campaigns.py``, ``campaign_items.py``). For a loop with an end,
+``controller/inputs.py`` asks, and ``planners/rounds/`` acts on the answers. ``decide/generation.py`` records each
+training's lag, ``history/generations.py`` shows it, and ``history/stalls.py`` finds a loop whose games are all too old.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Draws the opponents of a loop's items from its pool, and sums the loop's matches against each opponent.
 
-The controller chooses the pool and its weights from those sums (``training/controller/league.py``).
-
-An item that fails against a member counts against that member, and not against the loop. The controller gives the
-member no more items until one has completed against another opponent. So code that fails against everyone is soon
-left with the best model, where its failures count against the loop.
+``training/controller/league.py`` explains the league as a whole.
 """
 
 from __future__ import annotations

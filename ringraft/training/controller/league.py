@@ -1,10 +1,18 @@
-"""Chooses the pool from which a loop's items get their ``{opponent}``, and the weight of each member.
+"""The league: the pool from which a loop's items get their ``{opponent}``. This module chooses and weights its members.
 
 The pool has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
-settings name. The weights follow the newest matches against each member, and not the ratings, which hide circles. This
-is prioritized fictitious self-play.
+settings name (``api/training/league.py`` resolves those). The weights follow the newest matches against each member,
+and not the ratings, which hide circles. This is prioritized fictitious self-play.
 
-A loop with an end chooses at each step, from results that the step has waited for. So its seed still decides its games.
+1. ``update`` sends the pool to the state, and ``state/training/decide/league.py`` records it.
+2. ``state/training/league.py`` draws each item's opponent: at the claim in an endless loop, else through
+   ``with_opponents``. That chooses from results which the step has waited for, so the seed still decides the games.
+3. ``planners/judging.py`` gives rating games to the ``match_opponents``, and the decider sums their results.
+4. ``history/league.py`` reads those sums, for the next weights and for the API. ``cli/training/agents.py`` shows them.
+
+An item that fails against a member counts against that member, and not against the loop. The member gets no more items
+until one has completed against another opponent. So code that fails against everyone is soon left with the best
+model, where its failures count against the loop. ``problems/training.py`` names the members that are left out.
 """
 
 from __future__ import annotations
@@ -132,7 +140,7 @@ def match_opponents(tables: Tables, loop: LoopRecord) -> list[str]:
 
 
 def _can_play(tables: Tables, loop: LoopRecord, member: LeagueMember) -> bool:
-    """Return whether a member may get items now. ``state.training.league`` explains what its failures mean."""
+    """Return whether a member may get items now."""
     for fault in faults_of(tables, loop, member):
         if fault.is_unexplained:
             return False

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ringraft.games.description import players_of
-from ringraft.responses.league import LeagueRow
+from ringraft.responses.training import LeagueRow
 from ringraft.state.records import League, LeagueMember, LoopRecord, MemberFault, MemberKind, Score
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringraft.problems.league import of_leagues
+from ringraft.problems.training import of_leagues
 from ringraft.state import invariants
 from ringraft.state.commands import Configure
 from ringraft.state.model import Command
