@@ -1,1 +1,1 @@
-"""Benchmarks of ringraft. CONTRIBUTING.md lists the commands."""
+"""Benchmarks of ringraft. README.md says which one answers which question."""
