@@ -150,7 +150,7 @@ def test_nothing_dangerous_is_called() -> None:
 def test_nothing_ages_by_the_systems_own_clock() -> None:
     """``base.clock`` ignores its brief jumps. These files compare it with the times of new files, or only show it."""
     allowed = (
-        "cli/", "games/", "api/cluster/health.py", "worker/attempt/driver.py", "worker/files/checkpoints.py",
+        "cli/", "worker/games/", "api/cluster/health.py", "worker/attempt/driver.py", "worker/files/checkpoints.py",
         "worker/files/shared_inputs.py", "worker/files/staging.py", "worker/reporting/tensorboard.py",
     )  # fmt: skip
     wrong = [

@@ -1,4 +1,4 @@
-"""``GAME[:NAME][@N]``, which names a run or one of its generations."""
+"""``GAME[:NAME][@N]``, which names a run or one of its generations, and the number of players in such a name."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ RUN_FORM: Final = "GAME[:NAME]"
 FORM: Final = f"{RUN_FORM}[@N]"
 UNNAMED: Final = "-"
 """Stands for the name of a run that has none. No run can have this name."""
+PLAYERS_DEFAULT: Final = 2
 _PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
 
 
@@ -39,3 +40,9 @@ class RunName:
 
     def __str__(self) -> str:
         return self.run if self.generation is None else f"{self.run}@{self.generation}"
+
+
+def players_of(variant: str) -> int:
+    """Return the number of players in a variant, such as 3 for ``hex8_3p``. The default is two."""
+    found = re.search(r"_([2-9]|[1-9][0-9]{1,2})p\Z", variant)
+    return int(found[1]) if found else PLAYERS_DEFAULT

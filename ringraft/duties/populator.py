@@ -12,10 +12,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
+from ringraft.base.run_name import players_of
 from ringraft.duties import weights as factors
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.gpu_throughput import vram_gb
-from ringraft.games.description import players_of
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
 from ringraft.state.queue.decide.control import WEIGHTS_MAX

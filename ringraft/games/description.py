@@ -6,16 +6,15 @@ game is built in, registered or declared by a worker: a new difference between g
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.base.schema import ID, Checker
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.training.declaration import Declaration
 
-PLAYERS_DEFAULT: Final = 2
 OPTIONS: Final = ("simulations", "first_simulations", "epochs")
 """The options of a search and a trainer that a plan can be started with."""
 Params = Mapping[str, Any]
@@ -96,9 +95,3 @@ class Description(Declaration):
 def why_fixed(board_type: str, name: str) -> str:
     """The error for a request that sets a parameter which belongs to the boards."""
     return f"{name} is fixed on the board {board_type}; leave it out, or add another board to game.yaml"
-
-
-def players_of(variant: str) -> int:
-    """Return the number of players in a variant, such as 3 for ``hex8_3p``. The default is two."""
-    found = re.search(r"_([2-9]|[1-9][0-9]{1,2})p\Z", variant)
-    return int(found[1]) if found else PLAYERS_DEFAULT

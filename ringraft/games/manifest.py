@@ -15,6 +15,7 @@ from pathspec import GitIgnoreSpec
 from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_DEFAULT_S, GRACE_S, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
+from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.base.schema import (
     ID_CHARS_MAX,
     Anything,
@@ -33,7 +34,6 @@ from ringraft.base.schema import (
 from ringraft.games import command as commands
 from ringraft.games import document, releases
 from ringraft.games.arguments import OPPONENT_TYPES
-from ringraft.games.description import PLAYERS_DEFAULT
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from ringraft.base.outcomes import even_note
 from ringraft.base.problem_kinds import Kind
+from ringraft.base.run_name import players_of
 from ringraft.base.topics import page_of
-from ringraft.games.description import players_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
 from ringraft.problems.training import Training, trainings
 from ringraft.state.payloads import unpacked_map

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ringraft.base.outcomes import even_note
 from ringraft.base.problem_kinds import Kind
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.problems.matches import gate_problem, last_rejected
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.problems.training import ENDED_SHOWN_MS, Training, trainings

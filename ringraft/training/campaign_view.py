@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.responses.scheduling import (
     Campaign,
     CampaignSprt,

@@ -7,10 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.games import game_catalog
-from ringraft.base.run_name import UNNAMED, RunName
+from ringraft.base.run_name import UNNAMED, RunName, players_of
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
-from ringraft.games.description import players_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_name, game_of_variant, share_boards

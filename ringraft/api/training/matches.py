@@ -15,9 +15,9 @@ from ringraft.api.training import plans, setups
 from ringraft.api.training.progress import lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base.run_name import players_of
 from ringraft.base.schema import NAME, Array, Field, Integer, Object
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
-from ringraft.games.description import players_of
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
 from ringraft.state.training.results import MATCH_PREFIX

@@ -14,8 +14,8 @@ from ringraft.api.training import elo
 from ringraft.api.training.agent_names import propose
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.run_name import players_of
 from ringraft.base.schema import Array, Boolean, Checker, Fault, Field, Integer, Map, Object, String, shown
-from ringraft.games.description import players_of
 from ringraft.responses.parts import Json
 from ringraft.responses.players import ResultsImported
 from ringraft.state.commands import Add, Record

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import even_text
-from ringraft.base.run_name import RunName
+from ringraft.base.run_name import RunName, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
@@ -37,7 +37,6 @@ from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
 from ringraft.client.ratings import Ratings
-from ringraft.games.description import players_of
 
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."

@@ -23,7 +23,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.state.commands import SetLeague, StartLoop
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import ConfigRecord, GenerationRecord, League, LeagueMember, LoopRecord, MemberKind

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from ringraft.base.endings import ArgumentError
-from ringraft.games.description import PLAYERS_DEFAULT, Description
+from ringraft.base.run_name import PLAYERS_DEFAULT
+from ringraft.games.description import Description
 from ringraft.games.loop_settings import LoopSettings, changed
 from ringraft.state.commands import ChangeLoop
 from ringraft.state.payloads import unpacked_map

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final, cast
 
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopFigures, LoopReport

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.archive.store import Archive
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.responses.ratings import Match
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX

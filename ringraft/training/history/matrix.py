@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import count
 from typing import Final
 
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from ringraft.responses.matrix import Cell, Matrix, Side
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.match_counts import sum_shared

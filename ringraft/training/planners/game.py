@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
-from ringraft.games.description import Description, players_of
+from ringraft.base.run_name import players_of
+from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training import catalog
 

@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
+from ringraft.base.run_name import players_of
 from ringraft.client import ApiError
-from ringraft.games.description import Description, players_of
+from ringraft.games.description import Description
 from ringraft.games.manifest import TOTALS
 from ringraft.state.times import wall_ms_of
 from ringraft.training import catalog

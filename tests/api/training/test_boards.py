@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.games.description import players_of
+from ringraft.base.run_name import players_of
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.test_games import upload
