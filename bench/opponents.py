@@ -42,10 +42,10 @@ class WatchedRun(Run):
         if self.best is not None and self.best not in self._bests:
             self._bests.insert(0, self.best)
         ratings, earlier = self.ratings(), [model for _, model in self.earlier]
-        contenders = (self.best, *earlier, self.facts.get("strength", {}).get("strongest"))
+        contenders = (self.best, *earlier, self.facts.get("strongest"))
         strongest = max((model for model in self._bests if model in contenders), key=ratings.elo_of)
         distant = decline.distant_opponents(ratings, self._bests, [*earlier, ANCHOR])
-        self.facts = {"strength": {"strongest": strongest, "distant": distant}}
+        self.facts = {"strongest": strongest, "distant": distant}
 
     def _train(self, parent: str | None) -> str:
         model = super()._train(parent)

@@ -26,8 +26,9 @@ from rich.progress import track
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import evaluation_config, with_replaced
-from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.planning import PLANNERS
+from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.fit import rate_pool
 from ringraft.training.ratings.pool import Pool
@@ -123,12 +124,12 @@ class Run:
         self.earlier: tuple[tuple[int, str], ...] = ()
         self.pool = Pool()
         self.facts: dict[str, Any] = {}
-        """What else the cluster tells the planners."""
+        """Further fields of the planners' ``Standing``."""
         self.games = self.rating_games = 0
         self.game = GAME
         if case.table is not None:
             self.game = GAME | {"num_players": case.table.players}
-            self.facts["match_program"] = {"program_seats": True}
+            self.facts["program_seats"] = True
 
     def generations(self) -> Iterator[int]:
         """Run the case, and yield the number of judged models whenever it has grown."""
@@ -160,11 +161,10 @@ class Run:
         """Run a plan's steps. Yield each one's result when its items have finished."""
         done: dict[str, FinishedItem] = {}
         while plan is not None:
-            known: dict[str, Any] = {"earlier": [{"number": number, "model": model} for number, model in self.earlier]}
-            if self.case.table is not None and self.models:
-                known["generations"] = {self.models[-1]: len(self.models)}
-            config = {**plan["config"], "promoted": self.best, CLUSTER_FIELD: known | self.facts}
-            step = PLANNERS[config["planner"]](plan["work_id"], config, done)
+            has_table = self.case.table is not None and self.models
+            generations = {self.models[-1]: len(self.models)} if has_table else {}
+            standing = Standing(best=self.best, earlier=self.earlier, generations=generations, **self.facts)
+            step = PLANNERS[plan["config"]["planner"]](plan["work_id"], plan["config"], done, standing)
             if "promote" in step.result:
                 self.earlier = with_replaced(self.earlier, self.best) if self.best else ()
                 self.best = step.result["promote"]["model"]

@@ -23,8 +23,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.decide.promotion import promote_in
 from ringraft.state.training.loops import game_version
 from ringraft.training.controller import inputs
-from ringraft.training.history.loops import best_of, settings_of
-from ringraft.training.plan_item import CLUSTER_FIELD
+from ringraft.training.history.loops import settings_of
 from ringraft.training.planners import gauntlet
 from ringraft.training.planners.steps import FinishedItem
 
@@ -63,14 +62,13 @@ class QuickMonth(Month):
         """Run a model's gate, and the rating games that follow it."""
         leader, tables, loop = self.leader, self.leader.tables, self.leader.loop
         assert loop.order is not None
-        facts = inputs.read_models(tables, loop.key) | {"gate": leader.game.gate}
-        facts["strength"] = inputs.read_strength(tables, loop)
-        known = {"promoted": best_of(tables, loop.key), CLUSTER_FIELD: facts}
+        standing = inputs.with_strength(inputs.read_models(tables, loop.key), tables, loop)
+        standing = replace(standing, has_gate=leader.game.gate)
         config = unpacked_map(loop.order.gate) | {"candidate": model, "played": loop.order.train.games}
-        step = gauntlet.plan(f"g{leader.newest}", config | known, {})
+        step = gauntlet.plan(f"g{leader.newest}", config, {}, standing)
         while step.then is not None:
             done = {item["work_id"]: self._finish(item, Purpose.GATE) for item in step.spawn}
-            step = gauntlet.plan(step.then["work_id"], step.then["config"] | known, done)
+            step = gauntlet.plan(step.then["work_id"], step.then["config"], done, standing)
         if "promote" in step.result:
             at = EntryContext(tables.index, leader.now_ms, leader.wall_ms, tables.epoch)
             promotion = promote_in(tables, loop.key, bytes.fromhex(model), "", at)

@@ -9,7 +9,7 @@ from ringraft.state.training.results import PLAN_ATTEMPTS, PLAN_PRIORITY
 
 WORK_TYPE: Final = "plan"
 CLUSTER_FIELD: Final = "cluster"
-"""The config field in which a planner gets the cluster's current facts about its game. It is never stored."""
+"""The config field in which a worker hands a ``Standing`` to the process of its planner. It is never stored."""
 ORIGIN_FIELD: Final = "origin"
 """The field of a loop's item in which the planner tells the controller its generation and purpose."""
 

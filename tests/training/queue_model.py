@@ -11,8 +11,9 @@ from typing import Any
 import msgpack
 
 from ringraft.state.training.results import with_replaced
-from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
+from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.planning import PLANNERS
+from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import STEPS_MAX, FinishedItem, Step
 
 Play = Callable[[Mapping[str, Any]], FinishedItem]
@@ -33,7 +34,7 @@ class PlanQueue:
     """The promoted model."""
     earlier: tuple[tuple[int, str], ...] = ()
     cluster: dict[str, Any] = field(default_factory=dict)
-    """What else the cluster tells a planner about the game."""
+    """Further fields of the ``Standing``."""
 
     def add(self, item: Mapping[str, Any], after: tuple[str, ...] = ()) -> None:
         assert item["work_id"] not in self.items, f"{item['work_id']} is added twice"
@@ -75,8 +76,7 @@ class PlanQueue:
     def _plan(self, name: str, item: Mapping[str, Any]) -> Step:
         planner = PLANNERS[item["config"]["planner"]]
         done = {other: self.ended[other] for other in item["after"]}
-        known = {"earlier": [{"number": number, "model": model} for number, model in self.earlier], **self.cluster}
-        return planner(name, {**item["config"], "promoted": self.best, CLUSTER_FIELD: known}, done)
+        return planner(name, item["config"], done, Standing(best=self.best, earlier=self.earlier, **self.cluster))
 
     def last(self) -> Any:
         """Return the result of the newest plan."""

@@ -53,16 +53,17 @@ from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
 from ringraft.training import catalog
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
-from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE, plan_item
+from ringraft.training.plan_item import WORK_TYPE, plan_item
 from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.steps import FinishedItem, Reporter
+from ringraft.training.planners.standing import Standing
+from ringraft.training.planners.steps import Reporter
 
 ID_DIGITS = 12
 PREFIX_DIGITS_MIN = 3
-"""A shorter start of an id is likely a slip, and could cancel the wrong run."""
+"""A shorter start of an id is likely a slip, and could cancel the wrong plan."""
 IDS_SHOWN = 5
-"""Hex digits in a run's id (48 bits), which is derived from the caller and the idempotency key."""
+"""Hex digits in a plan's id (48 bits), which is derived from the caller and the idempotency key."""
 ENDED = ("done", "failed", "cancelled")
 """The final states of a plan."""
 LIST_DEFAULT, LIST_MAX = 50, 200
@@ -74,7 +75,7 @@ PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of multi-step run ("plan"), such as a gauntlet or a tournament. Each kind has its own routes."""
+    """One kind of plan, such as a gauntlet or a tournament. Each kind has its own routes."""
 
     name: str
     body: Object
@@ -87,7 +88,7 @@ class Kind:
 
 
 class Plans:
-    """The handlers that start, list and report on one kind of multi-step run, such as tournaments."""
+    """The handlers that start, list and report on one kind of plan, such as tournaments."""
 
     def __init__(self, kind: Kind, prefix: str = "") -> None:
         """``prefix`` starts each id, in place of the kind's name."""
@@ -96,9 +97,9 @@ class Plans:
         self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
 
     async def start(self, call: Call) -> PlanStarted:
-        """Start a run, such as a tournament, by adding its first step as a work item.
+        """Start a plan, such as a tournament, by adding its first step as a work item.
 
-        The item's id is derived from the idempotency key, so a retry finds the same run.
+        The item's id is derived from the idempotency key, so a retry finds the same plan.
         """
         # Only the leader is sure to know the names that models have, or are to get.
         if self._needs_leader(call.body) or any(agent_names.agents_in(call.body)):
@@ -129,7 +130,7 @@ class Plans:
         return joined(Game.of(config, self._kind.default_game).description.variant(config), config.get("name") or "")
 
     async def _request(self, call: Call) -> Body:
-        """The fields that the run is started with. Raises Problem."""
+        """The fields that the plan is started with. Raises Problem."""
         return dict(call.body)
 
     def _needs_leader(self, body: Body) -> bool:
@@ -140,7 +141,7 @@ class Plans:
         return call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
 
     def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> Body:
-        """Build the config of a run's first step: the request plus facts about the game. Raises Problem."""
+        """Build the config of a plan's first step: the request plus facts about the game. Raises Problem."""
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
@@ -172,11 +173,11 @@ class Plans:
         return problem_from_faults(agent_names.explained(tables, game, body, variant, faults) if is_match else faults)
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
-        """The work types of the items that this run adds."""
+        """The work types of the items that this plan adds."""
         return self._kind.work_types
 
     def _shapes(self, call: Call, config: Mapping[str, Any]) -> list[ShapeKey]:
-        """Return what a worker must offer to run the steps of this run, and each of its stages."""
+        """Return what a worker must offer to run the steps of this plan, and each of its stages."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
         is_for_leader = self._kind.name in ("loop", "gauntlet") and tables.version >= CONTROLLER_SINCE
@@ -185,7 +186,7 @@ class Plans:
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
-        """Return the reasons why the registered workers could not run the items of this run."""
+        """Return the reasons why the registered workers could not run the items of this plan."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         waiting: dict[str, list[str]] = {}
         for needs in self._shapes(call, config):
@@ -198,7 +199,7 @@ class Plans:
         return found if hint is None else [*found, hint]
 
     async def status(self, call: Call) -> Plan:
-        """Return a run's progress: the report of its newest finished step, updated with items finished since."""
+        """Return a plan's progress: the report of its newest finished step, updated with items finished since."""
         name: str = call.query["id"]
         item: Step | None = await find_item(call, name)
         if item is None or not self._is_own(item):
@@ -218,7 +219,7 @@ class Plans:
         return {"agent_names": names} if names and self._kind.work_types[0] in MATCH_TYPES else {}
 
     async def _by_start_of_id(self, call: Call, given: str) -> Step:
-        """The first step of the one recent run whose id begins so, with or without its first word. Raises Problem."""
+        """The first step of the one recent plan whose id begins so, with or without its first word. Raises Problem."""
         found: dict[str, Step] = {}
         word, _, digits = given.lower().rpartition("-")
         if PREFIX_DIGITS_MIN <= len(digits) < ID_DIGITS:
@@ -235,7 +236,7 @@ class Plans:
         return found.popitem()[1]
 
     async def list_plans(self, call: Call) -> Page[PlanRow]:
-        """Return a page of runs of this kind, newest first. Within the page, unfinished runs come first."""
+        """Return a page of plans of this kind, newest first. Within the page, unfinished ones come first."""
         cursor, archive = call.query.get("cursor"), call.node.archive
         # Read before the archive, so that a first step that finishes in between is not missed.
         unstarted = self._unstarted(call) if cursor is None else []
@@ -254,14 +255,14 @@ class Plans:
         return {"items": rows, "next_cursor": following}
 
     async def _with_others(self, call: Call, rows: list[PlanRow], limit: int, *, is_first: bool) -> list[PlanRow]:
-        """Add the runs that belong on a page although the archive does not list them there."""
+        """Add the plans that belong on a page although the archive does not list them there."""
         return rows
 
     def _is_own(self, item: Step) -> bool:
         return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
 
     def _unstarted(self, call: Call) -> list[Step]:
-        """The newest runs whose first step is still pending or leased, and therefore not in the archive."""
+        """The newest plans whose first step is still pending or leased, and therefore not in the archive."""
         machine = call.node.replica.machine
         tables = machine.tables
         work_ids = [work_id for _, work_id in tables.indexes.pending.get(WORK_TYPE, ())][-LIST_MAX:]
@@ -276,7 +277,7 @@ class Plans:
         ]
 
     async def _row(self, call: Call, first: Step) -> PlanRow:
-        """One row of the list of runs: the fields of the run's progress report that are neither lists nor objects."""
+        """One row of the list of plans: the fields of the plan's status that are neither lists nor objects."""
         name = first["work_id"]
         # Start at the newest step that has a result, to avoid following a long chain from its beginning.
         recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3)
@@ -288,12 +289,8 @@ class Plans:
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         machine = call.node.replica.machine
-        known = {CLUSTER_FIELD: {"set_aside": set_aside(machine.tables)}}
-
-        def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Json:
-            return self._kind.report(work_id, {**config, **known}, done)
-
-        return await report_of(name, item, report, machine.item, partial(find_item, call))
+        standing = Standing(set_aside=set_aside(machine.tables))
+        return await report_of(name, item, self._kind.report, standing, machine.item, partial(find_item, call))
 
 
 def _as_params(game: Description, config: Body) -> list[Fault]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
@@ -20,35 +21,33 @@ from ringraft.training.catalog import GAME_REMOVED
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
-from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
+from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.standing import RunGames, Standing
 from ringraft.training.planners.steps import FinishedItem
 
 WORKERS_SHOWN: Final = 8
 
 
-def read_config(tables: Tables, step: Item) -> dict[str, Any]:
-    """Return a step's config with the cluster's facts about its run. Raises ArgumentError."""
-    new = step.spec.new
-    key = key_of(new)
-    config = unpacked_map(new.config)
-    workers = workers_view(tables, new.class_key)
-    facts = {
-        **read_models(tables, key),
-        "gate": _has_gate(tables, config, new.class_key),
-        "match_program": _read_match_program(tables, config, new.class_key),
-        "has_dataset": key in tables.datasets and why_no_windows(tables) is None,
-        "set_aside": set_aside(tables),
-        "workers": 1 if workers["has_slow_second"] else workers["available"],
-    }
+def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standing:
+    """Return the cluster's facts about the run of a step with this config. Raises ArgumentError."""
+    key, variant = key_of(step.spec.new), step.spec.new.class_key
+    workers = workers_view(tables, variant)
+    standing = replace(
+        _with_game(read_models(tables, key), tables, config, variant),
+        has_dataset=key in tables.datasets and why_no_windows(tables) is None,
+        set_aside=set_aside(tables),
+        workers=1 if workers["has_slow_second"] else workers["available"],
+    )
     loop = loops.loop_of(tables, step)
-    if loop is not None:
-        facts["changes"] = _read_from_game(tables, loop, config) | unpacked_map(loop.changes)
-        facts["strength"] = read_strength(tables, loop)
-        if not loop.is_endless:
-            facts["games"] = _read_games(tables, loop, config)
-        facts["league"] = league.match_opponents(tables, loop)
-    return {**config, "promoted": best_of(tables, key), CLUSTER_FIELD: facts}
+    if loop is None:
+        return standing
+    return replace(
+        with_strength(standing, tables, loop),
+        changes=_read_from_game(tables, loop, config) | unpacked_map(loop.changes),
+        games=RunGames() if loop.is_endless else _read_games(tables, loop, Progress.of(config)),
+        league=league.match_opponents(tables, loop),
+    )
 
 
 def read_results(tables: Tables, step: Item) -> dict[str, FinishedItem]:
@@ -65,33 +64,32 @@ def why_no_windows(tables: Tables) -> str | None:
     return f"upgrade the workers {', '.join(older[:WORKERS_SHOWN])} first" if older else None
 
 
-def read_models(tables: Tables, key: str) -> dict[str, Any]:
+def read_models(tables: Tables, key: str) -> Standing:
     best = tables.configs.get(key) or ConfigRecord(key)
     trained = tables.lineages[key].models if key in tables.lineages else ()
     numbers = tables.indexes.model_generations
     source = source_of(tables, key)
-    return {
-        "earlier": [{"number": number, "model": model.hex()} for number, model in best.earlier],
-        "trained": [model.hex() for model in trained],
-        "generation": generations.number_of(tables, key, best.model),
-        "newest_generation": generations.newest(tables, key),
-        "generations": {model.hex(): numbers[key, model][-1] for model in trained if (key, model) in numbers},
-        "choices": generations.ancestry_of(tables, key).choices,
-        "peer": None if source == key else best_of(tables, source),
-    }
+    return Standing(
+        best=best_of(tables, key),
+        earlier=[(number, model.hex()) for number, model in best.earlier],
+        trained=[model.hex() for model in trained],
+        generation=generations.number_of(tables, key, best.model),
+        newest=generations.newest(tables, key),
+        generations={model.hex(): numbers[key, model][-1] for model in trained if (key, model) in numbers},
+        choices=generations.ancestry_of(tables, key).choices,
+        peer=None if source == key else best_of(tables, source),
+    )
 
 
-def read_strength(tables: Tables, loop: LoopRecord) -> dict[str, Any]:
-    """An earlier loop's models do not count until this one is known to descend from them."""
+def with_strength(standing: Standing, tables: Tables, loop: LoopRecord) -> Standing:
+    """Return the standing with what the ratings say, once they include a model of this loop."""
     record = tables.strengths.get(loop.key)
     strongest = protection.strongest_of(tables, loop.key)
     if record is None or not strongest or record.strength.generation < first_generation_of(loop):
-        return {}
+        return standing
     current = protection.strength_of(tables, loop.key)
-    return {
-        "strongest": tables.generations[loop.key, strongest[0]].model.hex(),
-        "distant": () if current is None else current.distant,
-    }
+    model = tables.generations[loop.key, strongest[0]].model
+    return replace(standing, strongest=model.hex(), distant=() if current is None else current.distant)
 
 
 def _read_from_game(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, Any]:
@@ -102,20 +100,21 @@ def _read_from_game(tables: Tables, loop: LoopRecord, config: dict[str, Any]) ->
     return {"baselines": list(game.agents), "gate": settings_of(loop).gate}
 
 
-def _read_games(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of ``RunGames``. The step may end a generation and promote its model, so both cases count."""
+def _read_games(tables: Tables, loop: LoopRecord, progress: Progress) -> RunGames:
+    """Return the run's games. The step may end a generation and promote its model, so both cases are counted."""
     settings, dataset = settings_of(loop), games_of(tables, loop.key)
     newest = generations.newest(tables, loop.key)
-    facts: dict[str, Any] = {"past": [newest, dataset.totals.items], "wall_ms": tables.wall_ms}
+    facts = RunGames(past=[newest, dataset.totals.items], wall_ms=tables.wall_ms)
     if settings.games_from:
-        return facts | {"is_empty": not window_of(tables, dataset, (0, 1, 0)).totals.items}
+        return replace(facts, is_empty=not window_of(tables, dataset, (0, 1, 0)).totals.items)
     if settings.max_lag is not None:
-        facts["trainer_line"] = [model.hex() for model in lag.trainer_line(tables, loop.key, settings.max_lag)]
+        line = lag.trainer_line(tables, loop.key, settings.max_lag)
+        facts = replace(facts, trainer_line=[model.hex() for model in line])
     if loop.key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return facts  # No game would be listed, however many were played.
-    named = (config.get("best"), config.get("candidate"), best_of(tables, loop.key))
-    facts["usable"] = []
-    for number in sorted({0, Progress.of(config).last_number, newest}):
+    named = (progress.best, progress.candidate, best_of(tables, loop.key))
+    usable = []
+    for number in sorted({0, progress.last_number, newest}):
         generation = generations.generation(tables, loop.key, number)
         span = None if generation is None else span_of(generation)
         after_games = span.end.games if span is not None and span.born == dataset.born else 0
@@ -123,24 +122,22 @@ def _read_games(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dic
             games = lag.usable_games(
                 tables, loop.key, model, settings.max_lag, after_games=after_games, wanted=settings.num_games
             )
-            facts["usable"].append([number, model.hex(), games])
-    return facts
+            usable.append((number, model.hex(), games))
+    return replace(facts, usable=usable)
 
 
-def _read_match_program(tables: Tables, config: dict[str, Any], variant: str) -> dict[str, bool]:
-    """The fields of ``Standing`` that describe the program which plays the game's matches."""
-    source, registered = catalog.of_plan(config).source, game_of_variant(tables, variant)
-    if source != catalog.BUNDLE or registered is None:
-        return {"program_seats": source != catalog.BUILT_IN}
-    placeholders = registered.declaration.match_placeholders
-    return {"program_seats": "agents" not in placeholders, "takes_first_game": "first_game" in placeholders}
-
-
-def _has_gate(tables: Tables, config: dict[str, Any], variant: str) -> bool:
+def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], variant: str) -> Standing:
+    """Return the standing with the game's gate, and with what its match program does."""
     game = catalog.of_plan(config)
     if game.source != catalog.BUNDLE:
-        return game.gate
+        return replace(standing, has_gate=game.gate, program_seats=game.source != catalog.BUILT_IN)
     registered = game_of_variant(tables, variant)
     if registered is None:
         raise ArgumentError(GAME_REMOVED.format(game.name))
-    return registered.declaration.gate
+    declared = registered.declaration
+    return replace(
+        standing,
+        has_gate=declared.gate,
+        program_seats="agents" not in declared.match_placeholders,
+        takes_first_game="first_game" in declared.match_placeholders,
+    )

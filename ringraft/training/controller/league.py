@@ -21,7 +21,7 @@ import heapq
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.run_name import players_of
 from ringraft.state.commands import SetLeague, StartLoop
@@ -36,6 +36,7 @@ from ringraft.training import catalog
 from ringraft.training.history.league import PROOFS_MIN, faults_of, recent_scores, score_among, sum_scores
 from ringraft.training.history.loops import best_of, config_of, settings_of
 from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import Step
 
 WEIGHT: Final = 1_000_000
@@ -81,12 +82,12 @@ def current_league(tables: Tables, loop: LoopRecord) -> League | None:
     progress, step = _progress_of(tables, loop), tables.items.get(loop.step)
     # A loop with an end learns of a rollback, or of a promotion by hand, at its next step.
     choices = generations.ancestry_of(tables, loop.key).choices
-    if progress and step is not None and unpacked_map(step.spec.new.config).get("choices", 0) != choices:
-        progress = {**progress, "best": best_of(tables, loop.key)}
+    if loop.report and step is not None and Progress.of(unpacked_map(step.spec.new.config)).choices != choices:
+        progress.best = best_of(tables, loop.key)
     return choose(tables, loop, progress)
 
 
-def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None = None) -> League | None:
+def choose(tables: Tables, loop: LoopRecord, progress: Progress | None = None) -> League | None:
     """Return the loop's pool, or None if its items get no opponent.
 
     ``progress`` has ``best`` and ``history`` of a loop with an end, if they are newer than its record's.
@@ -97,7 +98,7 @@ def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None 
     settings = settings_of(loop)
     if progress is None:
         progress = _progress_of(tables, loop)
-    model = sha256_of(progress.get("best")) or b""
+    model = sha256_of(progress.best) or b""
     best = LeagueMember(
         MemberKind.BEST, model.hex(), run=loop.key, generation=generations.number_of(tables, loop.key, model)
     )
@@ -106,7 +107,7 @@ def choose(tables: Tables, loop: LoopRecord, progress: Mapping[str, Any] | None 
     if known is not None and known.league.basis == basis and known.league.members[0].agent == best.agent:
         earlier = [member for member in known.league.members if member.kind is MemberKind.EARLIER]
     else:
-        earlier = _earlier_members(tables, best, _promoted_in(progress), settings.league_size)
+        earlier = _earlier_members(tables, best, _promoted_in(progress.history), settings.league_size)
     named = [_named_member(tables, loop, name) for name in settings.league or ()]
     members = [*earlier, *filter(None, named)]
     return League(work_types, _weighted(tables, loop, best, members, settings.league_share), basis)
@@ -116,7 +117,7 @@ def with_opponents(tables: Tables, loop: LoopRecord, step: Step) -> Step:
     """Give an opponent to each of a step's items that takes one."""
     if loop.is_endless or step.then is None:
         return step
-    league = choose(tables, loop, step.then["config"])
+    league = choose(tables, loop, Progress.of(step.then["config"]))
     if league is None:
         return step
     spawn = list(step.spawn)
@@ -164,21 +165,20 @@ def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
     return tuple(each for each in work_types if each != "selfplay" or not settings.games_from)
 
 
-def _progress_of(tables: Tables, loop: LoopRecord) -> Mapping[str, Any]:
+def _progress_of(tables: Tables, loop: LoopRecord) -> Progress:
     if not loop.is_endless:
-        return unpacked_map(loop.report)
+        return Progress.of(unpacked_map(loop.report))
     settings = settings_of(loop)
     has_own_start = loop.has_opening and "model" in settings.given
-    return {"best": settings.model if has_own_start else best_of(tables, loop.key)}
+    return Progress(best=settings.model if has_own_start else best_of(tables, loop.key))
 
 
 def _config_of(tables: Tables, key: str) -> ConfigRecord:
     return tables.configs.get(key) or ConfigRecord(key)
 
 
-def _promoted_in(progress: Mapping[str, Any]) -> set[bytes | None]:
+def _promoted_in(history: object) -> set[bytes | None]:
     """Return the models that have passed the loop's gate. A step that was added by hand may hold anything."""
-    history = progress.get("history")
     entries = [entry for entry in history if isinstance(entry, Mapping)] if isinstance(history, list) else []
     return {sha256_of(entry.get("model")) for entry in entries if entry.get("promoted")}
 

@@ -1,4 +1,4 @@
-"""Builds the two campaigns of an endless loop from its settings."""
+"""Builds the order of an endless loop. It has no planner: two campaigns create its items, and gauntlets judge them."""
 
 from __future__ import annotations
 
@@ -12,15 +12,13 @@ from ringraft.base.item_fields import packed_requirements
 from ringraft.state.records import CampaignOrder, EndlessOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import game_of
-from ringraft.training.planners.endless import Endless
 from ringraft.training.planners.loop import Loop
 
 
 def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> EndlessOrder:
-    """Raises ArgumentError."""
+    """Return the campaigns and the gate that follow from a loop's config. Raises ArgumentError."""
     loop = Loop.of(config)
     settings = loop.settings
-    parts = Endless.of(loop)
     variant = loop.game.description.variant(config)
 
     def campaign(item: Mapping[str, Any]) -> CampaignOrder:
@@ -34,10 +32,12 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
             takes_best=True,
         )
 
-    play = replace(campaign(parts.play), item_units=loop.games_per_item)
+    selfplay = loop.game.item("play", "play", "selfplay", {"simulations": settings.simulations, "num_games": 1})
+    training = loop.game.item("train", "train", "training", {"epochs": settings.epochs})
+    play = replace(campaign(selfplay), item_units=loop.games_per_item)
     train = replace(
-        campaign(parts.train),
-        priority=parts.train["priority"],
+        campaign(training),
+        priority=training["priority"],
         games=0 if loop.game.trainer_plays else settings.num_games,
         window=1,
         window_games=loop.window.get("window_games", 0),
@@ -46,9 +46,35 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
     # A trainer with a state goes on from it whatever the gate decides, so it need not wait for the decision.
     game = game_of(tables, train.work_type, variant)
     gates_max = 2 if game is not None and game.has_state else 1
-    gate, opening = msgpack.packb(parts.gate), msgpack.packb(parts.opening)
+    gate, opening = msgpack.packb(_gate_config(loop)), msgpack.packb(_opening(loop))
     if loop.game.trainer_plays:
         return EndlessOrder(play, train, gate, opening, gates_max)
     if settings.max_lag is not None and settings.max_lag < gates_max:
         gates_max = 1  # Otherwise every judged model would be too old to play.
     return EndlessOrder(play, train, gate, opening, gates_max, settings.lead_games, settings.max_lag)
+
+
+def _gate_config(loop: Loop) -> dict[str, Any]:
+    """Return the config of the gauntlet that follows each training, without its candidate."""
+    settings = loop.settings
+    gate = loop.gauntlet_fields | {
+        "threshold": settings.threshold,
+        "num_games": settings.judge_games,
+        "games_per_round": settings.judge_games,
+        "games_per_item": loop.games_per_item,
+    }
+    if settings.simulations is not None:
+        gate["simulations"] = settings.simulations
+    if loop.game.trainer_plays:
+        gate["played"] = settings.num_games  # The rating games are a share of these, which no campaign counts.
+    return gate
+
+
+def _opening(loop: Loop) -> dict[str, Any]:
+    """Return, by work type, the fields that differ until the first model is judged."""
+    settings = loop.settings
+    start: dict[str, Any] = {"model": settings.model} if "model" in settings.given else {}
+    first_games = dict(start)
+    if start.get("model", loop.progress.promoted) is None and settings.first_simulations is not None:
+        first_games["simulations"] = settings.first_simulations
+    return {"selfplay": first_games, "training": start}

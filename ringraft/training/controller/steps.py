@@ -15,6 +15,7 @@ from ringraft.games.loop_settings import changed
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Origin, Purpose
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import Failures, Item, ItemSpec, LoopRecord
 from ringraft.state.tables import Tables
@@ -25,9 +26,8 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import with_game
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.training.controller import failures, inputs, league
-from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD, WORK_TYPE
+from ringraft.training.plan_item import ORIGIN_FIELD, WORK_TYPE
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.judging import Standing
 from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
 from ringraft.training.planners.steps import Step
 
@@ -71,11 +71,11 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
 
 def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Failures | None]:
     """Run the planner. If a round has failed and tries are left, repeat it, and also return the count of tries."""
-    config = inputs.read_config(tables, item)
-    config[CLUSTER_FIELD]["is_leader"] = True
+    config = unpacked_map(item.spec.new.config)
+    standing = replace(inputs.read_standing(tables, item, config), is_leader=True)
     if loop is not None:
-        config[CLUSTER_FIELD]["slots"] = _match_slots(tables, item, config)
-    step = compute_step(item.spec.work_id, config, inputs.read_results(tables, item))
+        standing = replace(standing, slots=_match_slots(tables, item, Game.of(changed(config, standing.changes))))
+    step = compute_step(item.spec.work_id, config, inputs.read_results(tables, item), standing)
     if loop is None or "failed_error" not in step.result:
         return step, None
     failed = tables.item(step.result["failed_item"])
@@ -90,12 +90,11 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
         stage = Purpose.PLAY if purpose is Purpose.PLAY else Purpose.GATE
         failed_tries = Failures(count, stage, step.result["failed_item"], step.result["failed_error"])
     again = config | {"resumed": True, "first_error": step.result["why"]}
-    return compute_step(item.spec.work_id, again, {}), failed_tries
+    return compute_step(item.spec.work_id, again, {}, standing), failed_tries
 
 
-def _match_slots(tables: Tables, step: Item, config: Mapping[str, Any]) -> int:
+def _match_slots(tables: Tables, step: Item, game: Game) -> int:
     """Count the slots of the workers that can play the run's matches."""
-    game = Game.of(changed(config, Standing.of(config).changes))
     match = _new_item(step, game.item("match", "match", "evaluation", {}))
     shape = ItemSpec("match", 0, with_game(tables, match), None, 0).shape
     return sum(tables.nodes[node_id].slots for node_id in able_workers(tables, shape))

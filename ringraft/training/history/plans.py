@@ -13,6 +13,7 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker
 from ringraft.responses.parts import Json
 from ringraft.training.plan_item import WORK_TYPE
+from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import FinishedItem, Reporter
 
 STEPS_FOLLOWED_MAX = 2000
@@ -28,7 +29,7 @@ Find = Callable[[str], Awaitable[Step | None]]
 """Finds an item in the state or in an archive."""
 
 
-async def report_of(name: str, item: Step, reporter: Reporter, lookup: Lookup, find: Find) -> Json:
+async def report_of(name: str, item: Step, reporter: Reporter, standing: Standing, lookup: Lookup, find: Find) -> Json:
     """Report the progress of ``name`` (a gauntlet or the like) by following its chain of items from ``item``."""
     before, ended, following = item, item, None
     for _ in range(STEPS_FOLLOWED_MAX):
@@ -42,7 +43,7 @@ async def report_of(name: str, item: Step, reporter: Reporter, lookup: Lookup, f
         report = {name: value for name, value in result_of(before).items() if name != "next"}
         report |= {"state": ended["state"].lower()} | ({"why": ended["error"]} if ended["state"] == "FAILED" else {})
     if following is not None:
-        report |= progress_of(following, reporter, lookup)
+        report |= progress_of(following, reporter, lookup, standing)
     return {"id": name, "error": ended["error"], **report}
 
 
@@ -58,13 +59,13 @@ async def _next(ended: Step, find: Find) -> Step | None:
     return found if is_step else None
 
 
-def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup) -> Json:
-    """A run's progress report, computed from the finished items that its next step ``waiting`` depends on."""
+def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup, standing: Standing = NO_STANDING) -> Json:
+    """Return a plan's status, computed from the finished items that its next step ``waiting`` depends on."""
     items = [lookup(work_id) for work_id in waiting["depends_on"]]
     done = {item["work_id"]: FinishedItem.of(item) for item in items if item is not None and item["state"] in FINAL}
     counts = Counter(item["state"] for item in items if item is not None)
     try:
-        report = reporter(waiting["work_id"], waiting["config"], done)
+        report = reporter(waiting["work_id"], waiting["config"], done, standing)
     except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
         report = {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
     return report | {"items": dict(counts)}

@@ -21,8 +21,6 @@ from ringraft.training.ratings.agreement import Checked, Share, checked
 from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.statistics import Decision, Tally, between_two
 
-FIELD: Final = "by_worker"
-"""The field of a plan's config that carries a ``Ledger`` to the next step."""
 SHARES_MAX: Final = 300
 """The most pairs of opponent and worker, so that the config stays small. Further ones' games count unchecked."""
 EXTRA_FACTOR: Final = 3
@@ -44,7 +42,7 @@ class Extra(NamedTuple):
 
 
 def stored_counts(tally: Tally) -> list[float]:
-    """The part of a tally that a plan's config has as a list. Earlier releases can read no longer one."""
+    """Return a tally as the list that a plan's config has. Earlier releases can read no longer one."""
     counts: list[float] = [tally.wins, tally.draws, tally.losses]
     return [*counts, tally.pairs, tally.equal_pairs] if tally.pairs else counts
 
@@ -53,7 +51,7 @@ class Ledger:
     """The games of one candidate against its opponents."""
 
     def __init__(self, judge: Judge, stored: Mapping[str, Any] | None, totals: Mapping[str, Tally]) -> None:
-        """``stored`` is the last step's ``FIELD``. ``totals`` has the earlier games by opponent, in a fixed order."""
+        """``stored`` is from the last step's ledger. ``totals`` has the earlier games by opponent, in a fixed order."""
         known, opponents = stored or {}, list(totals)
         self._judge, self._standing = judge, judge.standing
         self.totals = dict(totals)
@@ -82,8 +80,8 @@ class Ledger:
             before = shares.get(item.node, Share(Tally(), 0))
             shares[item.node] = Share(before.tally + tally, max(before.last_wall_ms, item.finished_wall_ms))
 
-    def stored(self) -> dict[str, Any]:
-        """The part of the next step's config. The planner carries the ``totals`` itself."""
+    def stored(self) -> dict[str, Any] | None:
+        """Return the next step's ``by_worker``, or None if it is empty. The planner carries the ``totals`` itself."""
         shares = [
             [index, node, one.last_wall_ms, *stored_counts(one.tally)]
             for index, of_opponent in enumerate(self._shares.values())
@@ -98,17 +96,17 @@ class Ledger:
         known = {"shares": shares, "extra": self.extra_games, "checks": self._checks}
         if details:
             known["details"] = details
-        return {FIELD: known} if shares or details else {}
+        return known if shares or details else None
 
     def void_by_worker(self) -> dict[str, int]:
-        """The void games that each worker has reported, for those that have any."""
+        """Return the void games that each worker has reported, for those that have any."""
         void: Counter[str] = Counter()
         for shares in self._shares.values():
             void += {node: one.tally.void for node, one in shares.items()}
         return dict(sorted(void.items()))
 
     def checked(self) -> dict[str, Checked]:
-        """By opponent. Games that were set aside are void until others have been asked for in their place."""
+        """Return the games that count, by opponent. Those set aside are void until others have been asked for."""
         size = self._judge.games_per_item
         compare = not self._judge.gate.is_open and (size >= UNEVEN_GAMES_MIN or not size % self._judge.game.players)
         matches = {}
@@ -119,7 +117,7 @@ class Ledger:
         return matches
 
     def avoided(self, found: Iterable[Checked]) -> list[str]:
-        """The workers that should get no more of these games. A cluster with older voters cannot avoid any."""
+        """Return the workers that should get no more of these games. With older voters, none can be avoided."""
         names = sorted({name for one in found for name in one.set_aside})
         return names[:AVOIDED_NODES_MAX] if self._standing.workers is not None else []
 
@@ -155,7 +153,7 @@ class Ledger:
         return Extra(tipping, games, self.avoided(found.values()))
 
     def _is_lone_rout(self, opponent: str, found: Checked) -> bool:
-        """A candidate is expected to rout an agent such as ``random``, but not another model."""
+        """Return whether one worker alone reports a rout. Routing an agent such as ``random`` is expected."""
         if len(found.workers) != 1 or found.tally.distinct < ROUT_GAMES or self._judge.gate.is_open:
             return False
         score = between_two(found.tally.score_among(self._judge.game.players), self._judge.game.players)

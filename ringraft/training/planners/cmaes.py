@@ -8,9 +8,11 @@ state and the generation's results, so any worker can compute it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
+
+from msgspec import structs
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.extras import missing_extra
@@ -21,7 +23,8 @@ from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training import catalog
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.steps import OPTIMISER_FIELD, FinishedItem, Step
+from ringraft.training.planners.standing import NO_STANDING, Standing
+from ringraft.training.planners.steps import ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
 
 DIMENSIONS_MAX: Final = 512
@@ -30,9 +33,6 @@ IN_CONFIG_MAX: Final = 1024
 """A generation's candidates are stored in the plan's config up to this many weights, else in the optimiser's file."""
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
-SIGMA: Final = 1.0
-GENERATIONS: Final = 10
-GAMES: Final = DEFAULT_GAMES["cmaes"]
 REPLAYS: Final = 2
 """Retries of a failed evaluation before its candidate gets the worst score."""
 _TUNED: Final = catalog.GAMES[catalog.TUNED_GAME].tuning
@@ -64,75 +64,91 @@ BODY: Final = Object(
 """The body of ``/cmaes/start``."""
 
 
+class Settings(ConfigPart):
+    dimensions: int | None = None
+    mean: Sequence[float] | None = None
+    population: int = 10
+    generations: int = 10
+    num_games: int = DEFAULT_GAMES["cmaes"]
+    sigma: float = 1.0
+    seed: int | None = None
+
+
+class Progress(ConfigPart):
+    ALWAYS_STORED = ("shown",)
+
+    search: str = ""
+    generation: int = 0
+    optimiser: Any = None
+    candidates: list[list[float]] | None = None
+    tries: int = 0
+    scores: Sequence[float | None] = ()
+    """While failed evaluations are repeated: the candidates' scores so far."""
+    place: Mapping[str, Any] | None = None
+    shown: Sequence[Any] = ()
+    """For the status: the optimiser's mean and step size, and each generation's scores."""
+
+
 @dataclass(frozen=True, slots=True)
 class Search:
-    """The parameters of a CMA-ES search, with defaults filled in."""
+    """The input of a CMA-ES search's step, with the initial weights and the seed that follow from it."""
 
+    name: str
+    settings: Settings
+    progress: Progress
     game: Game
-    population: int
-    generations: int
-    games: int
-    sigma: float
     mean: tuple[float, ...]
     seed: int
 
     @classmethod
-    def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
-        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
-        game = Game.of(config, catalog.TUNED_GAME)
-        dimensions = config.get("dimensions", len(game.description.tuning.features))
-        mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
+    def of(cls, config: Mapping[str, Any], work_id: str = "") -> Search:
+        """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
+        game, settings, progress = Game.of(config, catalog.TUNED_GAME), Settings.of(config), Progress.of(config)
+        dimensions = settings.dimensions or len(game.description.tuning.features)
+        mean = tuple(map(float, settings.mean or (0.0,) * dimensions))
         if not mean:
             raise ArgumentError(f"the number of weights of {game.board_type} is unknown: give mean=[…] or dimensions=N")
         if len(mean) > DIMENSIONS_MAX:
             raise ArgumentError(f"{game.board_type} has {len(mean)} weights; CMA-ES tunes at most {DIMENSIONS_MAX}")
-        if "dimensions" in config and dimensions != len(mean):
+        if settings.dimensions and dimensions != len(mean):
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
         if why := game.description.tuning.fault(game.params, mean):
             raise ArgumentError(why)
-        return cls(
-            game,
-            config.get("population", 10),
-            config.get("generations", GENERATIONS),
-            config.get("num_games", GAMES),
-            float(config.get("sigma", SIGMA)),
-            mean,
-            config.get("seed", derived_seed(name, "cmaes")),
-        )
+        name = str(progress.search or work_id)
+        seed = derived_seed(name, "cmaes") if settings.seed is None else settings.seed
+        return cls(name, settings, progress, game, mean, seed)
 
     @property
     def tuning(self) -> Tuning:
         return self.game.description.tuning
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
     """Update the optimiser with the generation's scores, and create the next generation's items."""
     if absent := missing_extra("selfplay", "numpy", "cmaes"):
         # Not an ArgumentError, because the next attempt may run on a worker that has the extra.
         raise RuntimeError(f"a worker that plans CMA-ES needs {absent}")
-    # The promoted model is irrelevant here, and later steps must not inherit a stale value.
-    config = {name: value for name, value in config.items() if name != "promoted"}
-    name = str(config.get("search", work_id))
-    search, generation = Search.of(config, name), int(config.get("generation", 0))
-    state = config.get(OPTIMISER_FIELD)
-    candidates = config.get("candidates") or (state or {}).get("candidates")
-    scores, failed = _scores(search, config, done, name)
-    tries = int(config.get("tries", 0))
-    if failed and tries < REPLAYS:
-        following = dict(config) | {"tries": tries + 1, "scores": scores}
-        spawn = tuple(_item(search, name, generation, candidates, place, tries + 1) for place in failed)
-        then = plan_item(f"{name}.{generation}.{tries + 1}", name, following)
-        return Step(report(work_id, following, {}) | {"next": then["work_id"]}, spawn, then)
+    search = Search.of(config, work_id)
+    name, progress = search.name, search.progress
+    generation, state = progress.generation, progress.optimiser
+    candidates = progress.candidates or (state or {}).get("candidates")
+    scores, failed = _scores(search, done)
+    if failed and progress.tries < REPLAYS:
+        following = structs.replace(progress, tries=progress.tries + 1, scores=scores)
+        spawn = tuple(_item(search, generation, candidates, place, following.tries) for place in failed)
+        then = plan_item(f"{name}.{generation}.{following.tries}", name, following.stored_in(config))
+        return Step(report(work_id, then["config"], {}, standing) | {"next": then["work_id"]}, spawn, then)
     if failed and len(failed) == len(scores):
         why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "no evaluation has finished")
-        return Step(report(work_id, config, {}) | {"state": "failed", "why": f"no candidate has a score: {why}"})
-    history = list(config.get("shown", ()))
+        failure = {"state": "failed", "why": f"no candidate has a score: {why}"}
+        return Step(report(work_id, config, {}, standing) | failure)
+    history = list(progress.shown)
     if candidates:
         known = [score for score in scores if score is not None]
         worst = min(known) if search.tuning.worst is None else search.tuning.worst
         filled_scores = [worst if score is None else score for score in scores]
         best = scores.index(max(known))
-        state = tell(config[OPTIMISER_FIELD], candidates, filled_scores)
+        state = tell(state, candidates, filled_scores)
         history.append(
             [
                 _rounded(filled_scores[best]),
@@ -141,22 +157,18 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
                 candidates[best],
             ]
         )
-    if generation >= search.generations or (state is not None and should_stop(state)):
+    if generation >= search.settings.generations or (state is not None and should_stop(state)):
         return Step(_report(search, history, _position(state), generation, len(failed)) | {"state": "done"})
     if state is None:
         state = begin(search)
     candidates = ask(state, search, generation)
-    asked = {"candidates": candidates}
-    is_small = len(candidates) * len(search.mean) <= IN_CONFIG_MAX
-    following = {name_: value for name_, value in config.items() if name_ not in ("scores", "tries")} | {
-        "search": name,
-        "generation": generation + 1,
-        "place": _position(state),
-        "shown": _trimmed_history(history),
-        **({OPTIMISER_FIELD: state, **asked} if is_small else {OPTIMISER_FIELD: {**state, **asked}}),
-    }
-    spawn = tuple(_item(search, name, generation + 1, candidates, place, 0) for place in range(len(candidates)))
-    then = plan_item(f"{name}.{generation + 1}.0", name, following)
+    following = Progress(name, generation + 1, state, place=_position(state), shown=_trimmed_history(history))
+    if len(candidates) * len(search.mean) <= IN_CONFIG_MAX:
+        following.candidates = candidates
+    else:
+        following.optimiser = {**state, "candidates": candidates}
+    spawn = tuple(_item(search, generation + 1, candidates, place, 0) for place in range(len(candidates)))
+    then = plan_item(f"{name}.{generation + 1}.0", name, following.stored_in(config))
     return Step(
         _report(search, history, _position(state), generation, 0) | {"state": "running", "next": then["work_id"]},
         spawn,
@@ -177,13 +189,12 @@ def _trimmed_history(history: list[Any]) -> list[Any]:
     return [each if each is best else [*each[:3], None] for each in kept]
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
     """Report the progress of a CMA-ES search while its current candidates are being scored."""
-    name = str(config.get("search", work_id))
-    search = Search.of(config, name)
-    scores, _ = _scores(search, config, done, name)
-    history, place = list(config.get("shown", ())), config.get("place")
-    found = _report(search, history, place, max(0, int(config.get("generation", 0)) - 1), 0)
+    search = Search.of(config, work_id)
+    scores, _ = _scores(search, done)
+    progress = search.progress
+    found = _report(search, list(progress.shown), progress.place, max(0, progress.generation - 1), 0)
     return found | {"state": "running", "evaluated": sum(score is not None for score in scores)}
 
 
@@ -195,8 +206,8 @@ def _report(
         "board_type": search.game.board_type,
         "features": list(search.tuning.features),
         "generation": generation,
-        "generations": search.generations,
-        "population": search.population,
+        "generations": search.settings.generations,
+        "population": search.settings.population,
         "best": None if best is None else {"score": best[0], "weights": best[3]},
         **(place or {"mean_weights": list(search.mean), "sigma": None}),
         "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
@@ -211,30 +222,28 @@ def _position(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
     return {"mean_weights": [round(value, 6) for value in state["_mean"]], "sigma": round(state["_sigma"], 6)}
 
 
-def _scores(
-    search: Search, config: Mapping[str, Any], done: Mapping[str, FinishedItem], name: str
-) -> tuple[list[float | None], list[int]]:
+def _scores(search: Search, done: Finished) -> tuple[list[float | None], list[int]]:
     """Return each candidate's score or None, and the indexes of the candidates without one."""
-    generation = config.get("generation", 0)
-    scores: list[float | None] = list(config.get("scores", [None] * (search.population if generation else 0)))
+    progress = search.progress
+    scores = list(progress.scores or [None] * (search.settings.population if progress.generation else 0))
     for place in range(len(scores)):
-        ended = done.get(f"{name}.g{generation}.c{place}.{config.get('tries', 0)}")
+        ended = done.get(f"{search.name}.g{progress.generation}.c{place}.{progress.tries}")
         score = None if ended is None else ended.reported.get("fitness", ended.reported.get("score"))
         if isinstance(score, int | float) and not isinstance(score, bool):
             scores[place] = float(score)
     return scores, [place for place, score in enumerate(scores) if score is None]
 
 
-def _item(search: Search, name: str, generation: int, candidates: Any, place: int, tries: int) -> dict[str, Any]:
+def _item(search: Search, generation: int, candidates: Any, place: int, tries: int) -> dict[str, Any]:
     config: dict[str, Any] = {
         "weights": candidates[place],
-        "num_games": search.games,
+        "num_games": search.settings.num_games,
         "candidate": place,
         # All candidates of a generation use the same seed, so only their weights differ.
         "seed": derived_seed(search.seed, generation, bits=search.tuning.seed_bits),
         **dict.fromkeys(search.tuning.omitted),
     }
-    return search.game.item(f"{name}.g{generation}.c{place}.{tries}", name, "cmaes", config)
+    return search.game.item(f"{search.name}.g{generation}.c{place}.{tries}", search.name, "cmaes", config)
 
 
 # The optimiser, stored as plain numbers between steps.
@@ -247,7 +256,8 @@ def begin(search: Search) -> dict[str, Any]:
 
     most = search.tuning.weight_max
     bounds = None if most is None else np.asarray([(-most, most)] * len(search.mean))
-    optimiser = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
+    sigma, population = float(search.settings.sigma), search.settings.population
+    optimiser = CMA(np.asarray(search.mean), sigma, bounds=bounds, seed=0, population_size=population)
     state = _to_json(optimiser.__getstate__())
     # The library leaves this buffer uninitialised, so its bytes would differ between two runs of the step.
     return state | {"_funhist_values": [0.0] * len(state["_funhist_values"])}
@@ -257,7 +267,7 @@ def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[
     """Sample the candidates of ``generation``."""
     optimiser = _optimiser(state)
     optimiser.reseed_rng(derived_seed(search.seed, "ask", generation))
-    return [[float(value) for value in optimiser.ask()] for _ in range(search.population)]
+    return [[float(value) for value in optimiser.ask()] for _ in range(search.settings.population)]
 
 
 def tell(state: Mapping[str, Any], candidates: list[list[float]], scores: list[float]) -> dict[str, Any]:

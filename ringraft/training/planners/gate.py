@@ -22,7 +22,7 @@ REPLACED: Final = "the best model {best} cannot play, so the candidate replaced 
 
 
 def decide(gate: Gate, matches: Mapping[str, Checked]) -> Decision:
-    """A candidate must be better than every opponent. ``matches`` has its games against each."""
+    """Return the decision over all opponents in ``matches``. The candidate must be better than each."""
     decisions = {gate.decide(match.tally) for match in matches.values()}
     if Decision.NOT_BETTER in decisions:
         return Decision.NOT_BETTER

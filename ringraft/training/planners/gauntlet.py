@@ -14,7 +14,7 @@ once. Rating games follow the decision; see ``judging``.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -51,10 +51,11 @@ from ringraft.training.planners.gate import (
     take_next_games,
     void_warning,
 )
-from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing, whole_rotations
-from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
+from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rotations
+from ringraft.training.planners.standing import NO_STANDING, Standing
+from ringraft.training.planners.steps import ERROR_CHARS_MAX, TALLY, ConfigPart, Finished, Step, check_step
 from ringraft.training.ratings import agreement
-from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 
 OPPONENTS_MAX: Final = 16
@@ -65,13 +66,8 @@ SHA256_CHARS: Final = 64
 SHOWN_HASH_CHARS: Final = 12
 EMPTY_ROUNDS_MAX: Final = 3
 """The gauntlet fails after this many rounds without a finished game, unless void games call for more."""
-ERROR_CHARS_MAX: Final = 1000
 RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
-ROUND_STATE: Final = frozenset(
-    {"gauntlet", "round", "asked", "tallies", "repeats", "errors", "first_error", "opponents", "over", "promoted"}
-) | {checking.FIELD}
-"""The fields of a plan's config that hold the gauntlet's progress and not its parameters."""
 
 BODY: Final = Object(
     {
@@ -103,139 +99,190 @@ BODY: Final = Object(
 """The body of ``/gauntlet/start``."""
 
 
+class Settings(ConfigPart):
+    """The fields of ``BODY``, and those that a loop or a training adds. A step fixes ``gate`` and the opponents."""
+
+    candidate: str
+    opponents: Sequence[str] | None = None
+    opponent_generations: Mapping[str, int] = {}
+    promote: bool = False
+    gate: bool | None = None
+    threshold: float | None = None
+    """An endless loop's gate is one match with this score, and no sequential test."""
+    num_games: int | None = None
+    games_per_round: int = GAMES_PER_ROUND
+    games_per_item: int = GAMES_PER_ITEM
+    elo0: float = ELO0
+    elo1: float = ELO1
+    alpha: float = ALPHA
+    beta: float = BETA
+    rating_share: float = RATING_SHARE
+    played: int = 0
+    """The self-play games behind the candidate. The rating games are a share of these and of the gate's."""
+    seed: int | None = None
+
+
+class Progress(ConfigPart):
+    ALWAYS_STORED = ("repeats", "errors", "first_error", "over", "promoted")
+
+    gauntlet: str = ""
+    round: int = 0
+    asked: int = 0
+    """The games that each undecided opponent has been given."""
+    tallies: Mapping[str, Sequence[Any]] = {}
+    repeats: Mapping[str, Sequence[Any]] = {}
+    by_worker: Mapping[str, Any] | None = None
+    """The games of earlier rounds: both halves of a ``Tally`` by opponent, and a ``Ledger``."""
+    errors: int = 0
+    """The games without a result."""
+    first_error: str | None = None
+    promoted: str | None = None
+    over: str | None = None
+    """The best model at the last step. ``over`` has it only if the candidate may replace it."""
+    checked: bool = False
+    """Whether the step waits for both models to play themselves, because their match gave no result."""
+
+
 @dataclass(frozen=True, slots=True)
 class Gauntlet:
-    """The parameters of a gauntlet (one candidate's matches against several opponents), with defaults filled in."""
+    """The input of a gauntlet's step, and what follows from it."""
 
+    name: str
+    settings: Settings
+    progress: Progress
     game: Game
-    candidate: str
+    standing: Standing
     opponents: tuple[str, ...]
     judge: Judge
     games_per_round: int
     test: Sprt
-    seed: int | None
-    generations: Mapping[str, int]
-    """Those of its opponents, as far as they are known."""
 
     @classmethod
-    def of(cls, config: Mapping[str, Any]) -> Gauntlet:
-        """Parse a validated request body. Raises ArgumentError if the fields contradict each other."""
-        game, standing = Game.of(config), Standing.of(config)
-        if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
-            raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
+    def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Gauntlet:
+        """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
+        game, settings, progress = Game.of(config), Settings.of(config), Progress.of(config)
+        candidate = settings.candidate
+        if settings.promote and len(model_name(candidate)) != SHA256_CHARS:
+            raise ArgumentError(f"promote: {candidate} is not a model, so it cannot be promoted")
         try:
-            test = Sprt(
-                config.get("elo0", ELO0),
-                config.get("elo1", ELO1),
-                config.get("alpha", ALPHA),
-                config.get("beta", BETA),
-                game.players,
-            )
+            test = Sprt(settings.elo0, settings.elo1, settings.alpha, settings.beta, game.players)
         except ValueError as fault:
             raise ArgumentError(str(fault)) from fault
-        games = config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX))
+        games = settings.num_games or min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)
         # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
-        is_wanted = config.get("gate", None if config.get("opponents") == [] else True)
+        is_wanted = True if settings.gate is None and settings.opponents != [] else settings.gate
         gate = Gate.of(game, standing, test, games, is_wanted=is_wanted)
-        if "threshold" in config and not gate.is_open:
+        if settings.threshold is not None and not gate.is_open:
             # An endless loop judges as any loop does: by one match, and its first model only has to play.
-            is_first = "round" not in config and config.get("promoted") is None
-            gate = Gate.open(game) if is_first else Gate(MinScore(config["threshold"], game.players), games)
-        candidate = config["candidate"]
-        opponents = (candidate,) if gate.is_open else _opponents(config, game)
+            is_first = not progress.round and standing.best is None
+            gate = Gate.open(game) if is_first else Gate(MinScore(settings.threshold, game.players), games)
+        opponents = (candidate,) if gate.is_open else _opponents(settings, progress, game, standing.best)
         if candidate in opponents and not gate.is_open:
             raise ArgumentError(f"opponents: the candidate {candidate} cannot play against itself")
-        per_round = config.get("games_per_round", GAMES_PER_ROUND)
-        per_item = config.get("games_per_item", GAMES_PER_ITEM)
-        check_step(len(opponents), min(per_round, gate.games), per_item)
+        per_round = settings.games_per_round
+        check_step(len(opponents), min(per_round, gate.games), settings.games_per_item)
         simulations = game.description.option(config, "simulations", stage="match")
-        judge = Judge.of(game, standing, gate, per_item, simulations, config.get("rating_share", RATING_SHARE))
+        judge = Judge(game, standing, gate, settings.games_per_item, simulations, settings.rating_share)
         if standing.program_seats and per_round < gate.games:
             per_round = whole_rotations(per_round, game.players)
-        known = {**standing.generations, **config.get("opponent_generations", {})}
-        generations = {model: known[model] for model in map(model_name, opponents) if model in known}
-        return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"), generations)
+        name = str(progress.gauntlet or work_id)
+        return cls(name, settings, progress, game, standing, opponents, judge, per_round, test)
+
+    @property
+    def generations(self) -> dict[str, int]:
+        """Those of its opponents, as far as they are known."""
+        numbers = {**self.standing.generations, **self.settings.opponent_generations}
+        return {model: numbers[model] for model in map(model_name, self.opponents) if model in numbers}
+
+    def plays_only(self, model: str | None) -> bool:
+        return [model] == [*map(model_name, self.opponents)]
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Count the results, then decide or play another round against the undecided opponents."""
-    gauntlet, round_number = Gauntlet.of(config), int(config.get("round", 0))
-    name = str(config.get("gauntlet", work_id))
-    found = count_results(gauntlet, config, done)
-    report = verdict(gauntlet, found)
-    gate, best = gauntlet.judge.gate, config.get("promoted")
-    if config.get("promote") and best == model_name(gauntlet.candidate):
-        return Step(
-            report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
-        )
-    asked = int(config.get("asked", 0))
-    has_asked_all = asked >= gate.games + found.ledger.extra_games
-    has_games = any(one.games for one in found.ledger.totals.values())
-    if not has_games and round_number and (has_asked_all or round_number >= EMPTY_ROUNDS_MAX):
-        more = None if "checked" in config else take_games_after_void(gate, found.ledger, done.values(), asked)
+def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
+    """Return the next step: the decision, or another round against the undecided opponents."""
+    gauntlet = Gauntlet.of(config, work_id, standing)
+    settings, progress, gate = gauntlet.settings, gauntlet.progress, gauntlet.judge.gate
+    ledger = _record_round(gauntlet, done)
+    matches = ledger.checked()
+    report = _report(gauntlet, ledger)
+    if settings.promote and standing.best == model_name(settings.candidate):
+        return Step(report | {"state": "done", "why": "the candidate is already the best model"})
+    has_asked_all = progress.asked >= gate.games + ledger.extra_games
+    has_games = any(total.games for total in ledger.totals.values())
+    if not has_games and progress.round and (has_asked_all or progress.round >= EMPTY_ROUNDS_MAX):
+        more = None if progress.checked else take_games_after_void(gate, ledger, done.values(), progress.asked)
         if more is None:
-            return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
+            return _without_games(gauntlet, config, done, report)
     else:
-        more = take_next_games(gate, found.ledger, found.checked, asked, gauntlet.games_per_round)
+        more = take_next_games(gate, ledger, matches, progress.asked, gauntlet.games_per_round)
     if more is None:
-        report |= {"rounds": round_number, "state": "done"}
-        if warning := void_warning(gate, found.checked):
+        report["state"] = "done"
+        if warning := void_warning(gate, matches):
             report["warning"] = warning
-        return _conclude(gauntlet, name, config, report) if config.get("promote") else Step(report)
-    if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
-        return _restart_against(best, name, config, report)
-    opponents, rest, avoided = more
-    judge = gauntlet.judge.spread(rest)
+        return _conclude(gauntlet, config, report) if settings.promote else Step(report)
+    if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
+        del report["rounds"]  # They are counted anew.
+        return _restart_against_best(gauntlet, config, report)
+    judge = gauntlet.judge.spread(more.games)
+    games = range(progress.asked, progress.asked + more.games)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
-        if opponent in opponents:
-            part = f"o{index}" if config.get("promote") else f"test.o{index}"
-            seed, games = _seed(gauntlet, name, index), range(asked, asked + rest)
-            spawn += judge.match(name, part, (gauntlet.candidate, opponent), games, seed, avoided)
-    following = dict(config) | {
-        "gauntlet": name,
-        "gate": not gate.is_open,
-        "opponents": list(gauntlet.opponents),
-        **({"opponent_generations": gauntlet.generations} if gauntlet.generations else {}),
-        "round": round_number + 1,
-        "asked": asked + rest,
-        "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.ledger.totals.items()},
-        "repeats": {opponent: [t.pairs, t.equal_pairs] for opponent, t in found.ledger.totals.items() if t.pairs},
-        **found.ledger.stored(),
-        "errors": found.errors,
-        "first_error": found.first_error,
-        "over": best if config.get("promote") else None,
-    }
-    then = plan_item(f"{name}.{round_number + 1}", name, following)
-    return Step(report | {"rounds": round_number, "state": "running", "next": then["work_id"]}, tuple(spawn), then)
+        if opponent in more.opponents:
+            part = f"o{index}" if settings.promote else f"test.o{index}"
+            players = (settings.candidate, opponent)
+            spawn += judge.match(gauntlet.name, part, players, games, _seed(gauntlet, index), more.avoided)
+    following = _next_config(gauntlet, config, ledger, games.stop)
+    then = plan_item(f"{gauntlet.name}.{progress.round + 1}", gauntlet.name, following)
+    return Step(report | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
-def _without_games(
-    gauntlet: Gauntlet, name: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem], report: dict[str, Any]
-) -> Step:
+def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking.Ledger, asked: int) -> dict[str, Any]:
+    """Return the config of the step that waits for the next round."""
+    totals = ledger.totals.items()
+    fixed: dict[str, Any] = {"gate": not gauntlet.judge.gate.is_open, "opponents": list(gauntlet.opponents)}
+    if gauntlet.generations:
+        fixed["opponent_generations"] = gauntlet.generations
+    return Progress(
+        gauntlet=gauntlet.name,
+        round=gauntlet.progress.round + 1,
+        asked=asked,
+        tallies={opponent: [total.wins, total.draws, total.losses] for opponent, total in totals},
+        repeats={opponent: [total.pairs, total.equal_pairs] for opponent, total in totals if total.pairs},
+        by_worker=ledger.stored(),
+        errors=gauntlet.progress.errors,
+        first_error=gauntlet.progress.first_error,
+        promoted=gauntlet.standing.best,
+        over=gauntlet.standing.best if gauntlet.settings.promote else None,
+    ).stored_in({**config, **fixed})
+
+
+def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished, report: dict[str, Any]) -> Step:
     """Fail, unless the fault is the best model's: the candidate replaces one that cannot even play against itself."""
-    best, report = config.get("promoted"), report | {"rounds": config["round"]}
+    name, candidate, best = gauntlet.name, gauntlet.settings.candidate, gauntlet.standing.best
+    progress = gauntlet.progress
     failed = {"failed_item": min(done)} if done else {}
-    failure = Step(report | {"state": "failed", "why": f"no game finished: {config['first_error']}"} | failed)
-    if not config.get("promote") or best is None or [best] != [*map(model_name, gauntlet.opponents)]:
+    failure = Step(report | {"state": "failed", "why": f"no game finished: {progress.first_error}"} | failed)
+    if not gauntlet.settings.promote or not gauntlet.plays_only(best):
         return failure
-    if "checked" not in config:
-        checks = make_checks(gauntlet.judge, name, "check", gauntlet.candidate, gauntlet.opponents[0])
-        then = plan_item(f"{name}.check", name, {**config, "checked": True})
+    if not progress.checked:
+        checks = make_checks(gauntlet.judge, name, "check", candidate, gauntlet.opponents[0])
+        waiting = Progress.of(config)  # This round's games are not carried over.
+        waiting.checked, waiting.first_error, waiting.promoted = True, progress.first_error, best
+        then = plan_item(f"{name}.check", name, waiting.stored_in(config))
         return Step(report | {"state": "running", "next": then["work_id"]}, tuple(checks), then)
-    if not is_best_broken(done.values(), gauntlet.candidate):
+    if not is_best_broken(done.values(), candidate):
         return failure
-    warning = REPLACED.format(best=best, error=config["first_error"])
-    promotion = gauntlet.judge.standing.promotion(model_name(gauntlet.candidate))
+    promotion = gauntlet.standing.promotion(model_name(candidate))
+    warning = REPLACED.format(best=best, error=progress.first_error)
     return Step(report | {"state": "done", "passed": True, "warning": warning} | promotion)
 
 
-def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
+def _opponents(settings: Settings, progress: Progress, game: Game, best: str | None) -> tuple[str, ...]:
     """Return the requested or the default opponents, plus the best model where it applies."""
-    reported, best = config.get("opponents"), config.get("promoted")
-    chosen = [agent for agent in game.baselines if agent != config["candidate"]] if reported is None else list(reported)
-    is_new = "round" not in config and (reported is None or config.get("promote"))
-    if is_new and best not in (None, model_name(config["candidate"]), *map(model_name, chosen)):
+    requested = settings.opponents
+    chosen = [agent for agent in game.baselines if agent != settings.candidate] if requested is None else [*requested]
+    takes_best = not progress.round and (requested is None or settings.promote)
+    if takes_best and best is not None and best not in map(model_name, (settings.candidate, *chosen)):
         chosen.append(best)
     return tuple(chosen or game.baselines[:1])
 
@@ -245,91 +292,72 @@ def model_name(agent: str) -> str:
     return agent.partition("@")[0]
 
 
-def _conclude(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
     """Promote a passing candidate, and add the best model's rating games.
 
     A candidate that has not played the current best model is tested again.
     """
-    standing, candidate, judge = gauntlet.judge.standing, model_name(gauntlet.candidate), gauntlet.judge
+    standing, candidate, judge = gauntlet.standing, model_name(gauntlet.settings.candidate), gauntlet.judge
     best, earlier, step = standing.best, standing.earlier, Step(report)
     if judge.gate.is_open and standing.has_newer_best(candidate):
         return Step({**report, "why": "a newer model is already the best"})
     if report["passed"]:
         if not (best is None or judge.gate.is_open or best in map(model_name, gauntlet.opponents)):
-            return _restart_against(best, name, config, report)
+            return _restart_against_best(gauntlet, config, report)
         step = Step({**report, **standing.promotion(candidate)})
         best, earlier = candidate, with_replaced(earlier, best) if best else earlier
     if best is None:
         return step
-    games, turn = config.get("played", 0) + report["games"], derived_seed(candidate) % TURNS
-    seed = None if (base := _seed(gauntlet, name, 0)) is None else derived_seed(base, candidate)
-    spawn = judge.rating_matches(name, "", best, earlier, games, turn, seed)
-    spawn += judge.control_match(name, "", best, standing.generations.get(candidate, 0), games, seed)
+    games, turn = gauntlet.settings.played + report["games"], derived_seed(candidate) % TURNS
+    seed = None if (base := _seed(gauntlet, 0)) is None else derived_seed(base, candidate)
+    spawn = judge.rating_matches(gauntlet.name, "", best, earlier, games, turn, seed)
+    spawn += judge.control_match(gauntlet.name, "", best, standing.generations.get(candidate, 0), games, seed)
     return replace(step, spawn=tuple(spawn))
 
 
-def _seed(gauntlet: Gauntlet, name: str, index: int) -> int | None:
-    """The seed that the items against one opponent share. With None, each item derives its own from its id."""
-    if gauntlet.seed is None and gauntlet.game.description.pairs_openings:
-        return derived_seed(name, index)
-    return gauntlet.seed
+def _seed(gauntlet: Gauntlet, index: int) -> int | None:
+    """Return the seed that the items against one opponent share. With None, each item derives its own from its id."""
+    if gauntlet.settings.seed is None and gauntlet.game.description.pairs_openings:
+        return derived_seed(gauntlet.name, index)
+    return gauntlet.settings.seed
 
 
-def _restart_against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """Restart the gauntlet with the best model as the only opponent."""
-    again = {key: value for key, value in config.items() if key not in ROUND_STATE} | {"opponents": [best]}
-    before = RESTARTED_NAME.match(name)
-    following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{name}.r1"
-    then = plan_item(following, name, again)
+def _restart_against_best(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+    """Return a step that starts the gauntlet again, with the best model as the only opponent."""
+    settings = {key: value for key, value in config.items() if key not in Progress.__struct_fields__}
+    before = RESTARTED_NAME.match(gauntlet.name)
+    following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{gauntlet.name}.r1"
+    then = plan_item(following, gauntlet.name, settings | {"opponents": [gauntlet.standing.best]})
     return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> dict[str, Any]:
     """Report the candidate's results so far, while the games of the current round are unfinished."""
-    gauntlet = Gauntlet.of(config)
-    return verdict(gauntlet, count_results(gauntlet, config, done)) | {
-        "rounds": int(config.get("round", 0)),
-        "state": "running",
+    gauntlet = Gauntlet.of(config, work_id, standing)
+    return _report(gauntlet, _record_round(gauntlet, done)) | {"state": "running"}
+
+
+def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
+    """Add the round's errors to the progress, and return the games of all rounds."""
+    progress = gauntlet.progress
+    tallies = {
+        opponent: Tally(*progress.tallies.get(opponent, (0, 0, 0)), *progress.repeats.get(opponent, ()))
+        for opponent in gauntlet.opponents
     }
-
-
-@dataclass(slots=True)
-class Count:
-    """The candidate's results so far against each of its opponents."""
-
-    ledger: checking.Ledger
-    checked: dict[str, agreement.Checked]
-    errors: int
-    """Games that did not finish."""
-    first_error: str | None
-
-    @property
-    def tallies(self) -> dict[str, Tally]:
-        """The candidate's wins, draws and losses that count, against each opponent."""
-        return {opponent: one.tally for opponent, one in self.checked.items()}
-
-
-def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
-    """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
-    before, pairs = config.get("tallies") or {}, config.get("repeats") or {}
-    tallies = {name: Tally(*before.get(name, (0, 0, 0)), *pairs.get(name, ())) for name in gauntlet.opponents}
-    ledger = checking.Ledger(gauntlet.judge, config.get(checking.FIELD), tallies)
-    count = Count(ledger, {}, config.get("errors") or 0, config.get("first_error"))
+    ledger = checking.Ledger(gauntlet.judge, progress.by_worker, tallies)
     # A first step has waited for no games, and one after a check for games that tell nothing about strength.
-    is_after_round = "round" in config and "checked" not in config
-    for _, each in sorted(done.items()) if is_after_round else ():
-        count.ledger.add(each.config["opponent"], each)
-        if each.tally is not None:
-            errors = each.tally.void
-            error = str(each.reported.get("first_error") or "the match left a game without a result")
+    for _, match in sorted(done.items()) if progress.round and not progress.checked else ():
+        ledger.add(match.config["opponent"], match)
+        if match.tally is not None:
+            errors = match.tally.void
+            error = str(match.reported.get("first_error") or "the match left a game without a result")
         else:
-            errors = each.config["num_games"]
-            error = each.fault(TALLY)
-        count.errors += errors
-        if errors and count.first_error is None:
-            count.first_error = error[:ERROR_CHARS_MAX]
-    count.checked = count.ledger.checked()
-    return count
+            errors = match.config["num_games"]
+            error = match.fault(TALLY)
+        progress.errors += errors
+        if errors and progress.first_error is None:
+            progress.first_error = error[:ERROR_CHARS_MAX]
+    return ledger
 
 
 def _agent_text(agent: str, generations: Mapping[str, int]) -> str:
@@ -340,31 +368,32 @@ def _agent_text(agent: str, generations: Mapping[str, int]) -> str:
     return model[:SHOWN_HASH_CHARS] if len(model) == SHA256_CHARS else agent
 
 
-def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
+def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
-    tallies = count.tallies
-    decisions = {opponent: gauntlet.judge.gate.decide(tally) for opponent, tally in tallies.items()}
-    overall = decide(gauntlet.judge.gate, count.checked)
+    matches = ledger.checked()
+    tallies = {opponent: match.tally for opponent, match in matches.items()}
+    overall = decide(gauntlet.judge.gate, matches)
     total = sum(tallies.values(), Tally())
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
     warning = repeats.warning(repeated.games, repeated.distinct)
     if warning:
         warning = f"against {_agent_text(most_repeated, gauntlet.generations)}: {warning}"
-    warning = agreement.warning([*count.checked.values()]) or warning
-    set_aside = agreement.set_aside_games(count.checked.values())
-    void = count.ledger.void_by_worker()
+    warning = agreement.warning([*matches.values()]) or warning
+    set_aside = agreement.set_aside_games(matches.values())
+    void = ledger.void_by_worker()
     return {
         "board_type": gauntlet.game.board_type,
         "num_players": gauntlet.game.players,
-        "candidate": gauntlet.candidate,
+        "candidate": gauntlet.settings.candidate,
         "decision": str(overall),
         "passed": overall is Decision.BETTER,
         "games": total.games,
         "wins": total.wins,
         "draws": total.draws,
         "losses": total.losses,
-        "errors": count.errors,
-        "first_error": count.first_error,
+        "errors": gauntlet.progress.errors,
+        "first_error": gauntlet.progress.first_error,
+        "rounds": gauntlet.progress.round,
         **({"warning": warning} if warning else {}),
         **({"set_aside": set_aside} if set_aside else {}),
         **({"void": void} if void else {}),
@@ -376,16 +405,12 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
                 "wins": tally.wins,
                 "draws": tally.draws,
                 "losses": tally.losses,
-                "score": _interval(wilson(tally, players=gauntlet.game.players)),
-                "elo": _interval(elo(tally, gauntlet.game.players)),
-                "decision": str(decisions[opponent]),
+                "score": wilson(tally, players=gauntlet.game.players).rounded(SHOWN_DIGITS),
+                "elo": elo(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
+                "decision": str(gauntlet.judge.gate.decide(tally)),
                 "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.
                 "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
             }
             for opponent, tally in tallies.items()
         ],
     }
-
-
-def _interval(found: Interval) -> dict[str, float]:
-    return {name: round(getattr(found, name), SHOWN_DIGITS) for name in ("value", "low", "high")}

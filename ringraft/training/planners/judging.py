@@ -10,15 +10,15 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
 
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
-from ringraft.training.plan_item import CLUSTER_FIELD
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.standing import Earlier, Standing
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.seeds import derived_seed
 
@@ -48,8 +48,6 @@ GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
 
 Item = dict[str, Any]
-Earlier = Sequence[tuple[int, str]]
-"""Former best models with their numbers, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,108 +103,7 @@ class Gate:
         return Decision.BETTER if tally.games else Decision.UNDECIDED
 
 
-@dataclass(frozen=True, slots=True)
-class RunGames:
-    """What the leader tells a loop with an end about its run's games."""
-
-    usable: Sequence[tuple[int, str, int]] = ()
-    """(generation, model, games): the games since that generation's window that a training from the model can get.
-
-    They are counted up to ``num_games``. Generation 0 stands for the run's start, and an empty model for none.
-    """
-    trainer_line: Sequence[str] = ()
-    """With ``max_lag``: as in ``state.training.lag``."""
-    is_empty: bool = False
-    """With ``games_from``: whether a training would get no game at all."""
-    past: Sequence[int] = ()
-    """The run's newest generation, and its self-play items so far."""
-    wall_ms: int = 0
-
-    def count_usable(self, generation: int, model: str) -> int | None:
-        """Return None if it was not counted. If another loop has trained meanwhile, all games count as new."""
-        games_since = {number: games for number, counted_for, games in self.usable if counted_for == model}
-        return games_since.get(generation, games_since.get(0))
-
-
-@dataclass(frozen=True, slots=True)
-class Standing:
-    """What the cluster says about the game when a plan's step runs."""
-
-    best: str | None
-    earlier: Earlier
-    trained: Sequence[str]
-    """The newest models, oldest first."""
-    has_gate: bool
-    generation: int
-    """That of the best model; 0 if it is unknown."""
-    newest: int
-    generations: Mapping[str, int]
-    """Those of the newest models."""
-    choices: int
-    """How often a user has set the best model."""
-    set_aside: Mapping[str, int]
-    """The workers whose results do not count, with the time from which."""
-    workers: int | None
-    """How many workers can play its matches, not counting a slow second one. None while a voter is older than 0.4."""
-    slots: int
-    """The slots of those workers. Only a loop's steps are told them."""
-    has_dataset: bool
-    """Whether the run's trainings can name a window of its games."""
-    is_leader: bool
-    """Whether the leader takes this step, and not a worker."""
-    changes: Mapping[str, Any]
-    """What ``loop set`` has changed since the loop's start."""
-    peer: str | None
-    """With ``games_from``: the best model of the other training. Games against it keep both on one scale."""
-    strongest: str | None
-    distant: Sequence[str]
-    """Both are from the run's ratings, as in ``Strength``. Only a loop has them."""
-    league: Sequence[str]
-    """The members of the loop's pool of opponents, first those that most need rating games."""
-    program_seats: bool
-    """Whether the user's program assigns the seats, and may do so wrongly."""
-    takes_first_game: bool
-    """Whether that program gets the number of each item's first game."""
-    games: RunGames
-
-    @classmethod
-    def of(cls, config: Mapping[str, Any]) -> Standing:
-        known = config.get(CLUSTER_FIELD, {})
-        strength = known.get("strength", {})
-        program = known.get("match_program", {})
-        return cls(
-            best=config.get("promoted"),
-            earlier=[(each["number"], each["model"]) for each in known.get("earlier", ())],
-            trained=known.get("trained", ()),
-            has_gate=known.get("gate", True),
-            generation=known.get("generation", 0),
-            newest=known.get("newest_generation", 0),
-            generations=known.get("generations", {}),
-            choices=known.get("choices", 0),
-            set_aside=known.get("set_aside", {}),
-            workers=known.get("workers"),
-            slots=known.get("slots", 0),
-            has_dataset=known.get("has_dataset", False),
-            is_leader=known.get("is_leader", False),
-            changes=known.get("changes", {}),
-            peer=known.get("peer"),
-            strongest=strength.get("strongest"),
-            distant=strength.get("distant", ()),
-            league=known.get("league", ()),
-            program_seats=program.get("program_seats", False),
-            takes_first_game=program.get("takes_first_game", False),
-            games=RunGames(**known.get("games", {})),
-        )
-
-    def has_newer_best(self, candidate: str) -> bool:
-        return candidate in self.trained and self.best in self.trained[self.trained.index(candidate) + 1 :]
-
-    def promotion(self, model: str) -> dict[str, Any]:
-        """The part of a step's result that promotes ``model``. The cluster refuses it if the best has changed."""
-        return {"promote": {"model": model, "over": self.best}}
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Judge:
     """Creates the matches of one plan."""
 
@@ -217,19 +114,9 @@ class Judge:
     simulations: int | None
     rating_share: float
 
-    @classmethod
-    def of(
-        cls,
-        game: Game,
-        standing: Standing,
-        gate: Gate,
-        games_per_item: int,
-        simulations: int | None,
-        rating_share: float,
-    ) -> Judge:
-        if standing.program_seats:
-            games_per_item = whole_rotations(games_per_item, game.players)
-        return cls(game, standing, gate, games_per_item, simulations, rating_share)
+    def __post_init__(self) -> None:
+        if self.standing.program_seats:
+            self.games_per_item = whole_rotations(self.games_per_item, self.game.players)
 
     def spread(self, games: int) -> Judge:
         """Return the judge whose items spread these gate games over the cluster's slots."""

@@ -1,4 +1,4 @@
-"""A training loop's settings, resolved for its game. ``rounds`` makes items from it, and ``endless`` their pattern."""
+"""The typed input of a training loop. ``rounds`` makes items from it, and ``controller/orders.py`` campaigns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from ringraft.games.loop_settings import SETTINGS, WINDOW, LoopSettings
 from ringraft.state.legacy import file_lists
 from ringraft.training.catalog import BOARD
 from ringraft.training.planners.game import GAME_KEYS, Game
-from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
+from ringraft.training.planners.judging import Gate, Judge, MinScore
+from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed
 
@@ -28,11 +30,13 @@ BODY: Final = Object({name: setting.field for name, setting in SETTINGS.items()}
 
 @dataclass(frozen=True, slots=True)
 class Loop:
-    """A loop's settings, and what follows from them together with its game."""
+    """A loop's settings, progress, game and standing, and what follows from them."""
 
     settings: LoopSettings
     """Its ``simulations``, ``first_simulations`` and ``epochs`` are those of the game's items."""
+    progress: Progress
     game: Game
+    standing: Standing
     game_fields: Mapping[str, Any]
     """The fields that name the game in the config of a gauntlet."""
     judge: Judge
@@ -40,10 +44,11 @@ class Loop:
     seed: int
 
     @classmethod
-    def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
-        """Parse a validated request or a step's config. The default seed is from ``name``. Raises ArgumentError."""
+    def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Loop:
+        """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
         game = Game.of(config)
-        standing = Standing.of(config)
+        progress = Progress.of(config)
+        progress.loop = str(progress.loop or work_id)
         settings = replace(
             LoopSettings.of(config),
             simulations=game.description.option(config, "simulations", stage="selfplay"),
@@ -56,11 +61,13 @@ class Loop:
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
         return cls(
             settings=settings,
+            progress=progress,
             game=game,
+            standing=standing,
             game_fields={key: config[key] for key in GAME_KEYS if key in config},
-            judge=Judge.of(game, standing, gate, games_per_item, settings.simulations, settings.rating_share),
+            judge=Judge(game, standing, gate, games_per_item, settings.simulations, settings.rating_share),
             games_per_item=games_per_item,
-            seed=derived_seed(name, "loop") if settings.seed is None else settings.seed,
+            seed=derived_seed(progress.loop, "loop") if settings.seed is None else settings.seed,
         )
 
     @property
@@ -116,7 +123,7 @@ def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:
 
 
 def needs_dataset(settings: LoopSettings) -> bool:
-    """Whether a loop has a name, or asks for a window that it could not list itself."""
+    """Return whether a loop has a name, or asks for a window that it could not list itself."""
     is_large = (settings.window or 0) > WINDOW_MAX or settings.num_games > GAMES_MAX
     if is_large or settings.max_lag is not None:
         return True

@@ -10,9 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from ringraft.base.endings import ArgumentError, Outcome
-from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD
 from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.rounds import planner as rounds
+from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import (
     OPTIMISER_BYTES_MAX,
     OPTIMISER_FIELD,
@@ -35,9 +36,10 @@ PLANNER_FAULTS: Final = (LookupError, TypeError, ValueError, AttributeError, Ari
 def outcome_of(
     work_id: str, config: Mapping[str, Any], dependencies: Mapping[str, Mapping[str, Any]], best: str | None
 ) -> Outcome:
-    """One step of a plan, from items in the API's format. Raises ArgumentError."""
+    """Return a worker's step, from what ``stages.resolve.plan`` has fetched. Raises ArgumentError."""
     done = {each: FinishedItem.of(item) for each, item in dependencies.items()}
-    return as_outcome(compute_step(work_id, {**config, "promoted": best}, done))
+    standing = msgspec.convert(config.get(CLUSTER_FIELD, {}), Standing)
+    return as_outcome(compute_step(work_id, config, done, replace(standing, best=best)))
 
 
 def as_outcome(step: Step) -> Outcome:
@@ -46,14 +48,14 @@ def as_outcome(step: Step) -> Outcome:
     return Outcome(step.result, spawn=spawn, then=step.then)
 
 
-def compute_step(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Run the planner that the config names. Raises ArgumentError."""
+def compute_step(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem], standing: Standing) -> Step:
+    """Return the step of the planner that the config names. Raises ArgumentError."""
     name = config.get("planner")
     planner = PLANNERS.get(name) if isinstance(name, str) else None
     if planner is None:
         raise ArgumentError(f"/config/planner: {name!r} is not one of {', '.join(sorted(PLANNERS))}")
     try:
-        step = planner(work_id, config, done)
+        step = planner(work_id, config, done, standing)
     except PLANNER_FAULTS as fault:
         # A planner is a pure function, so a retry would fail in the same way.
         traceback.print_exc()
@@ -63,7 +65,7 @@ def compute_step(work_id: str, config: Mapping[str, Any], done: Mapping[str, Fin
     return step
 
 
-def with_optimiser(config: Mapping[str, Any], content: bytes) -> Mapping[str, Any]:
+def with_optimiser(config: Mapping[str, Any], content: bytes) -> dict[str, Any]:
     """Return a plan's config with the optimiser's state in place of the name of its file. Raises ArgumentError."""
     field = f"/config/{OPTIMISER_FIELD}: file {config[OPTIMISER_FIELD]}"
     if len(content) > OPTIMISER_BYTES_MAX:

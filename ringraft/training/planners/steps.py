@@ -4,19 +4,25 @@ An item of type ``plan`` waits for other items. When they have finished, the pla
 one log entry completes that item and adds the next ones. So a step happens completely or not at all. A planner reads no
 clock, file or random source. The leader computes the steps of loops and gauntlets (``training/controller``). Workers
 compute those of tournaments and searches, and the leader replaces a stranger's with its own (``api/server/review``).
+
+A planner first decodes the item's config into one typed input (``Loop``, ``Gauntlet``, ``Tournament`` or ``Search``),
+which has the plan's *settings*, its *progress* and its game, with the run's *standing* if the planner needs that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, ClassVar, Final, Self
+
+import msgspec
 
 from ringraft.base.endings import ArgumentError
 from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
 from ringraft.state.training.match_counts import COUNTS, read_shared, void_games
+from ringraft.training.planners.standing import Standing
 from ringraft.training.ratings.statistics import Tally
 
 STEPS_MAX: Final = 1000
@@ -27,6 +33,25 @@ OPTIMISER_BYTES_MAX: Final = 1 << 24
 ERROR_CHARS_MAX: Final = 1000
 """Maximum length of an item's error in a plan's result."""
 TALLY: Final = "wins, draws and losses in its result"
+
+
+class ConfigPart(msgspec.Struct):
+    """The settings or the progress of a plan. Both are stored in one config, under the names of their attributes."""
+
+    ALWAYS_STORED: ClassVar[tuple[str, ...]] = ()
+    """The attributes that are stored even at their defaults, as earlier releases expect."""
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any]) -> Self:
+        return cls(**{name: config[name] for name in cls.__struct_fields__ if name in config})
+
+    def stored_in(self, config: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the config with these values in place of its own."""
+        stored = {**config, **msgspec.structs.asdict(self)}
+        for name, default in msgspec.structs.asdict(type(self)()).items():
+            if stored[name] == default and name not in self.ALWAYS_STORED:
+                del stored[name]
+        return stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,14 +119,12 @@ class Step:
     then: Mapping[str, Any] | None = None
 
 
-Planner = Callable[[str, Mapping[str, Any], Mapping[str, FinishedItem]], Step]
-"""Maps (plan id, config, finished dependencies by id) to the next step. Raises ArgumentError.
-
-``promoted`` in the config is the game's best model when the plan runs, or None.
-"""
-
-Reporter = Callable[[str, Mapping[str, Any], Mapping[str, FinishedItem]], dict[str, Any]]
-"""Takes the same arguments as a planner, and returns the progress so far."""
+Finished = Mapping[str, FinishedItem]
+"""The items that a step has waited for, by their ids."""
+Planner = Callable[[str, Mapping[str, Any], Finished, Standing], Step]
+"""Takes a step's id and its stored config, and returns the step. Raises ArgumentError."""
+Reporter = Callable[[str, Mapping[str, Any], Finished, Standing], dict[str, Any]]
+"""Takes the same arguments while some of the items are unfinished, and returns the plan's status."""
 
 
 def check_step(parts: int, games: int, games_per_item: int) -> None:

@@ -7,7 +7,7 @@ that and ends without it. A match of a worker that is set aside when the step en
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -17,7 +17,6 @@ from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAYERS, SIMULATIONS_M
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.judging import Standing
 from ringraft.training.planners.pairing import (
     AGENTS_MAX,
     Match,
@@ -28,7 +27,8 @@ from ringraft.training.planners.pairing import (
     swiss_round,
     swiss_rounds,
 )
-from ringraft.training.planners.steps import FinishedItem, Step
+from ringraft.training.planners.standing import NO_STANDING, Standing
+from ringraft.training.planners.steps import ConfigPart, Finished, FinishedItem, Step
 from ringraft.training.seeds import derived_seed, mixed_seed
 
 REPLAYS: Final = 2
@@ -72,34 +72,48 @@ BODY: Final = Object(
 """The body of ``/tournament/start``."""
 
 
+class Settings(ConfigPart):
+    agents: Sequence[str]
+    format: str = "round_robin"
+    cycles: int = 1
+    rounds: int | None = None
+    seed: int | None = None
+
+
+class Progress(ConfigPart):
+    ALWAYS_STORED = ("tries", "given_up", "played", "promoted")
+
+    tournament: str = ""
+    step: int = 0
+    tries: int = 0
+    played: Sequence[Any] = ()
+    """The number of each match with a result, and its points by seat in ``Tournament.shares``."""
+    open: Sequence[int] = ()
+    given_up: Sequence[int] = ()
+    pairs: Sequence[Sequence[int]] = ()
+    """Each Swiss match so far: its number, its round, and its agents by their places in the settings."""
+    promoted: str | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Tournament:
-    """A tournament's parameters, with defaults filled in."""
+    """The input of a tournament's step."""
 
+    name: str
+    settings: Settings
+    progress: Progress
     game: Game
-    agents: tuple[str, ...]
-    is_swiss: bool
-    cycles: int
-    rounds: int
+    standing: Standing
     simulations: int | None
-    seed: int | None
 
     @classmethod
-    def of(cls, config: Mapping[str, Any]) -> Tournament:
-        """Parse a validated request body. Raises ArgumentError."""
-        game = Game.of(config, TOURNAMENT_GAME)
-        agents = tuple(config["agents"])
-        tournament = cls(
-            game,
-            agents,
-            config.get("format", "round_robin") == "swiss",
-            config.get("cycles", 1),
-            config.get("rounds", swiss_rounds(len(agents), game.players)),
-            game.description.option(config, "simulations", stage="match"),
-            config.get("seed"),
-        )
+    def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Tournament:
+        """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
+        game, settings, progress = Game.of(config, TOURNAMENT_GAME), Settings.of(config), Progress.of(config)
+        simulations = game.description.option(config, "simulations", stage="match")
+        tournament = cls(str(progress.tournament or work_id), settings, progress, game, standing, simulations)
         try:
-            check(agents, game.players)
+            check(settings.agents, game.players)
             most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
             if tournament.matches > most:
                 fix = "use fewer cycles or agents, or format=swiss"
@@ -109,73 +123,77 @@ class Tournament:
         return tournament
 
     @property
-    def players(self) -> int:
-        return self.game.players
+    def is_swiss(self) -> bool:
+        return self.settings.format == "swiss"
+
+    @property
+    def rounds(self) -> int:
+        return self.settings.rounds or swiss_rounds(len(self.settings.agents), self.game.players)
 
     @property
     def shares(self) -> int:
         """The number of units that make one point. Any number of tied winners can split a point into whole units."""
-        return 12 if self.players <= FEW_PLAYERS else 840
+        return 12 if self.game.players <= FEW_PLAYERS else 840
 
     @property
     def matches(self) -> int:
         """The total number of matches."""
+        agents, players = len(self.settings.agents), self.game.players
         if self.is_swiss:
-            return self.rounds * (len(self.agents) // self.players)
-        return self.cycles * self.players * math.comb(len(self.agents), self.players)
+            return self.rounds * (agents // players)
+        return self.settings.cycles * players * math.comb(agents, players)
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Process the results, replay the failed matches, and schedule the next ones."""
-    tournament = Tournament.of(config)
-    name, step = str(config.get("tournament", work_id)), int(config.get("step", 0))
-    schedule = _schedule(tournament, config)
-    played, failed = _results(tournament, config, done, schedule, name)
-    tries, given_up = int(config.get("tries", 0)) if failed else 0, list(config.get("given_up", ()))
-    if failed and tries >= REPLAYS:
+def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
+    """Return the next step, which replays the failed matches or schedules the next ones."""
+    tournament = Tournament.of(config, work_id, standing)
+    progress = tournament.progress
+    schedule = _schedule(tournament)
+    played, failed = _results(tournament, done, schedule)
+    given_up = list(progress.given_up)
+    if progress.tries >= REPLAYS:
         given_up += [match.number for match in failed]
         failed = []
     upcoming = failed or _next(tournament, schedule, played, set(given_up))
-    tries = tries + 1 if failed else 0
     report = table(tournament, played, given_up)
     if not upcoming and not played:
         why = next((done[work_id].fault("points in its result") for work_id in sorted(done)), "none was played")
         return Step(report | {"state": "failed", "why": f"no match finished: {why}"})
     if not upcoming:
         return Step(report | {"state": "done"})
-    shares = tournament.shares
-    following = dict(config) | {
-        "tournament": name,
-        "step": step + 1,
-        "tries": tries,
-        "given_up": given_up,
-        "played": [[each.match.number, [round(point * shares) for point in each.points]] for each in played],
-        "open": [match.number for match in upcoming],
-    }
+    following = Progress(
+        tournament=tournament.name,
+        step=progress.step + 1,
+        tries=progress.tries + 1 if failed else 0,
+        played=[[each.match.number, [round(point * tournament.shares) for point in each.points]] for each in played],
+        open=[match.number for match in upcoming],
+        given_up=given_up,
+        promoted=standing.best,
+    )
     if tournament.is_swiss:
-        places = {agent: place for place, agent in enumerate(tournament.agents)}
-        known = schedule | {match.number: match for match in upcoming}
-        following["pairs"] = [[m.number, m.round, *(places[agent] for agent in m.seats)] for m in known.values()]
-    spawn = tuple(_item(tournament, name, match, tries) for match in upcoming)
-    then = plan_item(f"{name}.{step + 1}", name, following)
+        places = {agent: place for place, agent in enumerate(tournament.settings.agents)}
+        schedule |= {match.number: match for match in upcoming}
+        following.pairs = [[m.number, m.round, *(places[agent] for agent in m.seats)] for m in schedule.values()]
+    spawn = tuple(_item(tournament, match, following.tries) for match in upcoming)
+    then = plan_item(f"{tournament.name}.{following.step}", tournament.name, following.stored_in(config))
     return Step(report | {"state": "running", "next": then["work_id"]}, spawn, then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
     """Report the tournament's standings while its scheduled matches are unfinished."""
-    tournament = Tournament.of(config)
-    name = str(config.get("tournament", work_id))
-    played, _ = _results(tournament, config, done, _schedule(tournament, config), name)
-    return table(tournament, played, list(config.get("given_up", ()))) | {"state": "running"}
+    tournament = Tournament.of(config, work_id, standing)
+    played, _ = _results(tournament, done, _schedule(tournament))
+    return table(tournament, played, list(tournament.progress.given_up)) | {"state": "running"}
 
 
-def _schedule(tournament: Tournament, config: Mapping[str, Any]) -> dict[int, Match]:
+def _schedule(tournament: Tournament) -> dict[int, Match]:
     """Return the matches that are scheduled so far, by number."""
+    agents, cycles = tournament.settings.agents, tournament.settings.cycles
     if not tournament.is_swiss:
-        return {match.number: match for match in round_robin(tournament.agents, tournament.players, tournament.cycles)}
+        return {match.number: match for match in round_robin(agents, tournament.game.players, cycles)}
     return {
-        number: Match(number, of_round, tuple(tournament.agents[place] for place in places))
-        for number, of_round, *places in config.get("pairs", ())
+        number: Match(number, of_round, tuple(agents[place] for place in places))
+        for number, of_round, *places in tournament.progress.pairs
     }
 
 
@@ -187,27 +205,21 @@ def _next(
         rounds = 1 + max((match.round for match in schedule.values()), default=-1)
         if rounds >= tournament.rounds:
             return []
-        return swiss_round(tournament.agents, played, rounds, len(schedule), tournament.players)
+        return swiss_round(tournament.settings.agents, played, rounds, len(schedule), tournament.game.players)
     known = {each.match.number for each in played} | given_up
     return [match for match in schedule.values() if match.number not in known][:MATCHES_PER_STEP]
 
 
-def _results(
-    tournament: Tournament,
-    config: Mapping[str, Any],
-    done: Mapping[str, FinishedItem],
-    schedule: Mapping[int, Match],
-    name: str,
-) -> tuple[list[Played], list[Match]]:
+def _results(tournament: Tournament, done: Finished, schedule: Mapping[int, Match]) -> tuple[list[Played], list[Match]]:
     """Return the matches with a result, and the scheduled ones without one."""
     played = {
         number: Played(schedule[number], tuple(share / tournament.shares for share in shares))
-        for number, shares in config.get("played", ())
+        for number, shares in tournament.progress.played
     }
-    failed, set_aside = [], Standing.of(config).set_aside
-    for number in config.get("open", ()):
-        ended = done.get(f"{name}.m{number}.{config.get('tries', 0)}")
-        points = _points(ended, tournament.players)
+    failed, set_aside = [], tournament.standing.set_aside
+    for number in tournament.progress.open:
+        ended = done.get(f"{tournament.name}.m{number}.{tournament.progress.tries}")
+        points = _points(ended, tournament.game.players)
         if ended is None or points is None or ended.finished_wall_ms >= set_aside.get(ended.node, math.inf):
             failed.append(schedule[number])
         else:
@@ -222,30 +234,25 @@ def _points(ended: FinishedItem | None, players: int) -> tuple[float, ...] | Non
     return tuple(points) if fits and points else None
 
 
-def _item(tournament: Tournament, name: str, match: Match, tries: int) -> dict[str, Any]:
-    config = {
-        "seats": list(match.seats),
-        "match": match.number,
-        "simulations": tournament.simulations,
-        "seed": tournament.seed,
-    }
+def _item(tournament: Tournament, match: Match, tries: int) -> dict[str, Any]:
+    name, seed = tournament.name, tournament.settings.seed
     if tournament.game.description.pairs_openings and not tournament.is_swiss:
         # The matches in which one group takes turns in the seats share their opening.
-        cycle = match.number // (tournament.matches // tournament.cycles)
-        opening = derived_seed(name if tournament.seed is None else tournament.seed, cycle, *sorted(match.seats))
-        config["seed"] = mixed_seed(opening, match.number)
+        cycle = match.number // (tournament.matches // tournament.settings.cycles)
+        opening = derived_seed(name if seed is None else seed, cycle, *sorted(match.seats))
+        seed = mixed_seed(opening, match.number)
+    config = {"seats": list(match.seats), "match": match.number, "simulations": tournament.simulations, "seed": seed}
     return tournament.game.item(f"{name}.m{match.number}.{tries}", name, "tournament", config)
 
 
-def table(tournament: Tournament, played: Iterable[Played], given_up: list[int]) -> dict[str, Any]:
+def table(tournament: Tournament, played: list[Played], given_up: list[int]) -> dict[str, Any]:
     """Return the standings and the progress."""
-    known = list(played)
     return {
         "board_type": tournament.game.board_type,
-        "num_players": tournament.players,
+        "num_players": tournament.game.players,
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,
-        "played": len(known),
+        "played": len(played),
         "given_up": given_up,
         "standings": [
             {
@@ -256,6 +263,6 @@ def table(tournament: Tournament, played: Iterable[Played], given_up: list[int])
                 "played": each.played,
                 "won": each.won,
             }
-            for each in standings(tournament.agents, known)
+            for each in standings(tournament.settings.agents, played)
         ],
     }

@@ -155,6 +155,9 @@ class Interval:
     low: float
     high: float
 
+    def rounded(self, digits: int) -> dict[str, float]:
+        return {"value": round(self.value, digits), "low": round(self.low, digits), "high": round(self.high, digits)}
+
 
 def wilson(tally: Tally, z: float = Z_95, players: int = 2) -> Interval:
     """Return the score with its Wilson interval. With draws the interval is conservative."""

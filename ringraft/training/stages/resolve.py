@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
@@ -18,6 +19,7 @@ from ringraft.games.manifest import TOTALS
 from ringraft.state.times import wall_ms_of
 from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.planners.standing import Standing
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reporting.reports import Cluster
 
@@ -25,8 +27,6 @@ READS_AT_ONCE: Final = 16
 """Maximum number of a plan's dependencies that are read concurrently."""
 ROUND_MODELS: Final = 4
 """The number of newest models that play in a tournament item without ``seats``."""
-FACTS: Final = ("generation", "newest_generation", "generations", "choices")
-"""What a planner is told about generations, as ``/models/{config}`` has it."""
 NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or name files"
 NO_MODEL: Final = "no model of {} has been trained: add a training item first, or name the players in the config"
 
@@ -47,19 +47,26 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
     variant = game.variant(config)
     models = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else {}
-    known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
-    known |= {name: models[name] for name in FACTS if models.get(name)}
-    known["has_dataset"] = models.get("has_dataset", False)
-    if source := models.get("games_from"):
-        known["peer"] = (await _get(cluster, f"/models/{source}")).get("model")
-    if variant and (workers := await _get(cluster, f"/elo/workers?config={variant}")):
-        known["set_aside"] = {one["node_id"].lower(): wall_ms_of(one["since"]) for one in workers["set_aside"]}
+    source = models.get("games_from")
+    workers = await _get(cluster, f"/elo/workers?config={variant}") if variant else {}
+    query = f"id={config.get('loop', item['work_id'])}&consistency=linearizable"
+    status = await _get(cluster, f"/loop/status?{query}") if config.get("planner") == "loop" else {}
+    standing = Standing(
+        earlier=[(row["number"], row["model"]) for row in models.get("earlier", ())],
+        trained=models.get("trained", ()),
+        has_gate=described.get("gate", True),
+        generation=models.get("generation") or 0,
+        newest=models.get("newest_generation") or 0,
+        generations=models.get("generations") or {},
+        choices=models.get("choices") or 0,
+        has_dataset=models.get("has_dataset", False),
+        peer=(await _get(cluster, f"/models/{source}")).get("model") if source else None,
+        set_aside={row["node_id"].lower(): wall_ms_of(row["since"]) for row in workers.get("set_aside", ())},
         # A gate would wait long for its check, and without a third worker the games of both would count anyway.
-        known["workers"] = 1 if workers.get("has_slow_second") else workers["available"]
-    if config.get("planner") == "loop":
-        query = f"id={config.get('loop', item['work_id'])}&consistency=linearizable"
-        known["changes"] = (await _get(cluster, f"/loop/status?{query}")).get("changes", {})
-    return Resolved({**config, CLUSTER_FIELD: known}, {"dependencies": found, "best": models.get("model")})
+        workers=1 if workers.get("has_slow_second") else workers.get("available"),
+        changes=status.get("changes", {}),
+    )
+    return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": found, "best": models.get("model")})
 
 
 async def selfplay(cluster: Cluster, item: Item) -> Resolved:

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from ringraft.archive.row import to_row
-from ringraft.training.planners.planning import PLANNERS
-from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.planners.planning import outcome_of
 from tests.api.fake_node import ApiClient, FakeCluster
 from tests.api.finishing import control, ok
 
@@ -41,9 +40,7 @@ async def work(
         if item["work_type"] == "plan":
             assert item["config"]["planner"] != "gauntlet"
             waited = [(await api.get(f"/work/item/{name}"))[1] for name in item["depends_on"]]
-            step = PLANNERS[item["config"]["planner"]](
-                item["work_id"], item["config"], {each["work_id"]: FinishedItem.of(each) for each in waited}
-            )
+            step = outcome_of(item["work_id"], item["config"], {each["work_id"]: each for each in waited}, None)
             body |= {"result": step.result, "spawn": list(step.spawn), "then": step.then}
         else:
             body["result"] = result(item)

@@ -5,6 +5,7 @@ import json
 import random
 from dataclasses import replace
 
+from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
 
 GAME = {"board_type": "nim", "source": "bundle", "baselines": ["greedy"], "planner": "loop"}
@@ -42,10 +43,10 @@ def tell(seed, plan):
     for number in range(STEPS_MAX):
         if rng.random() < 0.04:
             best = digest(number)
-            cluster |= {"choices": number, "generation": rng.randrange(9), "newest_generation": 5 + number}
+            cluster |= {"choices": number, "generation": rng.randrange(9), "newest": 5 + number}
         if rng.random() < 0.03:
             cluster["changes"] = {"generations": rng.randint(1, 5), "num_games": 30}
-        step = plan(work_id, config | {"promoted": best, "cluster": cluster}, done)
+        step = plan(work_id, config, done, Standing(best=best, **cluster))
         # Release 0.4 kept no record of a rejected model.
         history = [{key: entry[key] for key in entry.keys() - {"record"}} for entry in step.result["history"]]
         yield work_id, step.result | {"history": history}, [item | {"origin": None} for item in step.spawn]

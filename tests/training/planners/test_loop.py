@@ -255,7 +255,7 @@ def test_loop_started_by_an_earlier_release_promotes_its_best_model():
     best = "ee" * 32
     config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
     done = {"l.final.0": FinishedItem("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
-    assert plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
+    assert plan("l.9", config, done).result["promote"] == {"model": best, "over": None}
 
 
 def test_a_loop_says_how_many_files_were_too_many_to_train_on():
@@ -313,7 +313,7 @@ def test_failed_rating_games_are_shown_and_do_not_stop_the_loop():
     ("game_gate", "body", "is_open"), [(True, {"gate": False}, True), (False, {}, True), (False, {"gate": True}, False)]
 )
 def test_without_a_gate_every_model_becomes_the_best(game_gate, body, is_open):
-    queue = PlanQueue(Players(edge=0.1), cluster={"gate": game_gate})
+    queue = PlanQueue(Players(edge=0.1), cluster={"has_gate": game_gate})
     queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop", **body}))
     queue.run(repeats=True)
     history = queue.last()["history"]

@@ -17,6 +17,7 @@ from ringraft.training.builtin.arguments import EVALUATION, MATCH
 from ringraft.training.builtin.games import BASELINES
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import gauntlet, tournament
+from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
@@ -111,9 +112,9 @@ def test_a_gauntlet_that_promotes_no_model_plays_only_its_own_games_and_they_cou
     ("cluster", "config", "best"),
     [
         ({}, {"gate": False}, MODEL),
-        ({"gate": False}, {}, MODEL),
-        ({"gate": False}, {"gate": True}, BEST),
-        ({"gate": False}, {"opponents": [BEST]}, BEST),
+        ({"has_gate": False}, {}, MODEL),
+        ({"has_gate": False}, {"gate": True}, BEST),
+        ({"has_gate": False}, {"opponents": [BEST]}, BEST),
         ({"trained": [BEST, MODEL]}, {"gate": False}, MODEL),
         ({"trained": [MODEL, BEST]}, {"gate": False}, BEST),
     ],
@@ -227,8 +228,8 @@ def test_a_gauntlet_of_repeated_games_ends_undecided_with_a_warning() -> None:
 
 @pytest.mark.parametrize(("known", "name"), [({"b7" * 32: 6}, "generation 6"), ({}, "b7" * 6)])
 def test_a_running_gauntlets_warning_names_a_model_by_its_generation(known: dict[str, int], name: str) -> None:
-    config = {"board_type": "hex5", "candidate": MODEL, "opponents": ["b7" * 32], "cluster": {"generations": known}}
-    step = gauntlet.plan("g", config, {})
+    config = {"board_type": "hex5", "candidate": MODEL, "opponents": ["b7" * 32]}
+    step = gauntlet.plan("g", config, {}, Standing(generations=known))
     result = {"wins": 20, "draws": 0, "losses": 0, "distinct": 2}
     done = {item["work_id"]: FinishedItem("COMPLETED", result, config=item["config"]) for item in step.spawn}
     assert gauntlet.report("g.1", step.then["config"], done)["warning"].startswith(f"against {name}: distinct games")

@@ -7,7 +7,6 @@ from ringraft.training.planners.steps import FinishedItem
 from tests.training.planners.test_checking import BEST, ENDLESS_GATE, GAUNTLET, LOOP, MODEL, Workers, run
 
 GATES = pytest.mark.parametrize("config", [ENDLESS_GATE, LOOP], ids=["endless", "loop"])
-OWN_PROGRAM = {"program_seats": True}
 
 
 def judged(config, results, **cluster):
@@ -62,13 +61,13 @@ def test_shares_count_across_the_rounds_of_a_gauntlet():
 
 @pytest.mark.parametrize("config", [GAUNTLET, LOOP | {"generations": 1}], ids=["gauntlet", "loop"])
 def test_a_program_that_seats_the_players_itself_gets_whole_rotations(config):
-    queue = run(config | {"board_type": "maedn3", "num_players": 3}, Workers("w1", w1=0.4), match_program=OWN_PROGRAM)
+    queue = run(config | {"board_type": "maedn3", "num_players": 3}, Workers("w1", w1=0.4), program_seats=True)
     configs = [item["config"] for item in queue.items.values() if item["work_type"] == "evaluation"]
     assert len(configs) > 2 and {config["first_game"] % 3 for config in configs} == {0}
 
 
 def test_the_rating_games_of_a_loop_go_on_through_the_book():
-    facts = {"match_program": {"takes_first_game": True}}
+    facts = {"takes_first_game": True}
     config = LOOP | {"generations": 3, "model": MODEL}
     rating = [
         item["config"] for name, item in run(config, Workers("w1", w1=0.5), **facts).items.items() if is_rating(name)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import Any
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.service import Service
@@ -23,7 +21,7 @@ from ringraft.state.training.completion import is_voters_step
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.training.controller import inputs
 from ringraft.training.planners import planning
-from ringraft.training.planners.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD, FinishedItem
+from ringraft.training.planners.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD
 
 
 def is_computed_here(new: NewItem) -> bool:
@@ -40,10 +38,9 @@ class Steps:
 
     async def of(self, item: Item) -> Body:
         """The fields that complete a plan's item. Raises Problem if its planner cannot go on."""
-        tables = self._service.node.replica.machine.tables
         work_id = item.spec.work_id
         try:
-            outcome = await self._planned(work_id, inputs.read_config(tables, item), inputs.read_results(tables, item))
+            outcome = await self._planned(item)
             return await asyncio.to_thread(self._body, outcome)
         except whole_files.FAULTS as fault:
             why = f"the leader cannot read or store the optimiser's state of {work_id}: {fault}"
@@ -51,12 +48,15 @@ class Steps:
         except (ArgumentError, NotStorable) as fault:
             raise Problem("invalid_field", f"the leader cannot compute the step {work_id}: {fault}") from None
 
-    async def _planned(self, work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Outcome:
-        node = self._service.node
+    async def _planned(self, item: Item) -> Outcome:
+        node, work_id = self._service.node, item.spec.work_id
+        config = unpacked_map(item.spec.new.config)
+        standing = inputs.read_standing(node.replica.machine.tables, item, config)
+        done = inputs.read_results(node.replica.machine.tables, item)
         if isinstance(name := config.get(OPTIMISER_FIELD), str) and SHA256.fullmatch(name):
             content = await whole_files.read(node.transfers, node.objects, name, OPTIMISER_BYTES_MAX + 1)
             config = await asyncio.to_thread(planning.with_optimiser, config, content)
-        outcome = planning.as_outcome(await asyncio.to_thread(planning.compute_step, work_id, config, done))
+        outcome = planning.as_outcome(await asyncio.to_thread(planning.compute_step, work_id, config, done, standing))
         if (saved := await asyncio.to_thread(planning.optimiser_file, work_id, outcome)) is None:
             return outcome
         (name, content), has_others = saved, len(node.replica.machine.tables.voters) > 1

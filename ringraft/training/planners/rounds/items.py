@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from ringraft.state.model import Purpose
@@ -12,17 +11,16 @@ from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.gate import make_checks
 from ringraft.training.planners.judging import Item, Judge
 from ringraft.training.planners.loop import Loop
-from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.seeds import derived_seed
 
 
-@dataclass(frozen=True, slots=True)
 class Items:
-    """Makes items for the generation that ``progress`` is at. ``name`` is the loop's id."""
+    """Makes the items of the generation that the loop's progress is at. Each kind of match has a method here."""
 
-    name: str
-    loop: Loop
-    progress: Progress
+    def __init__(self, loop: Loop) -> None:
+        self.loop = loop
+        self.progress = loop.progress
+        self.name = loop.progress.loop
 
     def make_games(self, games: int, later: int = 0) -> list[Item]:
         """Create self-play for the current generation, or for a later one."""
@@ -87,7 +85,7 @@ class Items:
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_anchor_match(self, model: str) -> list[Item]:
-        """The first model plays the agent with the fixed rating. Later models are rated through the first."""
+        """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
         part = self._repeated("rate") if self.progress.choices else "rate"
         return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
 
@@ -99,7 +97,7 @@ class Items:
         return _with_origin(items, 0, Purpose.TEST)
 
     def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:
-        """No model is an explicit null where the item would default to the run's best model."""
+        """Return an item with its ``model``. None is written out where the item would default to the best model."""
         item = self.loop.game.item(work_id, self.name, work_type, fields)
         if model is not None or self.loop.game.description.items_take_best:
             item["config"]["model"] = model
@@ -110,7 +108,7 @@ class Items:
         max_lag = self.loop.settings.max_lag
         if max_lag is None:
             return self.progress.best
-        return choose_player(self.progress.best or "", self.loop.judge.standing.games.trainer_line, max_lag) or None
+        return choose_player(self.progress.best or "", self.loop.standing.games.trainer_line, max_lag) or None
 
     @property
     def _number(self) -> int:

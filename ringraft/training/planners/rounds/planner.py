@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.games import repeats
-from ringraft.games.loop_settings import LoopSettings, changed
+from ringraft.games.loop_settings import changed
 from ringraft.state.legacy import file_lists, ids
 from ringraft.state.model import Purpose
 from ringraft.state.times import rfc3339
@@ -30,12 +30,20 @@ from ringraft.state.training.results import (
 )
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking, gate
-from ringraft.training.planners.judging import Gate, Item, Judge, Standing
+from ringraft.training.planners.judging import Gate, Item, Judge
 from ringraft.training.planners.loop import Loop, needs_dataset
 from ringraft.training.planners.rounds.items import Items
-from ringraft.training.planners.rounds.progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING, END, START, Progress
+from ringraft.training.planners.rounds.progress import (
+    AFTER_GATE,
+    AFTER_LAST_MATCHES,
+    AFTER_PLAY,
+    AFTER_TRAINING,
+    START,
+    Progress,
+)
 from ringraft.training.planners.rounds.reports import report_final, report_generation, report_progress
-from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step
+from ringraft.training.planners.standing import NO_STANDING, Standing
+from ringraft.training.planners.steps import STEPS_MAX, TALLY, Finished, FinishedItem, Step
 from ringraft.training.ratings import agreement
 from ringraft.training.ratings.statistics import Decision, Tally
 
@@ -51,44 +59,38 @@ IDLE_WAITS_MAX: Final = 12
 NO_MATCH: Final = "no game of the match finished"
 MODEL: Final = "a model: write exactly one artifact, or name the model in the result"
 
-Finished = Mapping[str, FinishedItem]
 
-
-def plan(work_id: str, config: Mapping[str, Any], done: Finished) -> Step:
-    """The planner of a loop with an end."""
-    changes = dict(Standing.of(config).changes)
-    if config.get("step") == AFTER_GATE:
+def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
+    """Return the next step of a loop with an end."""
+    changes = dict(standing.changes)
+    if Progress.of(config).step == AFTER_GATE:
         changes.pop("gate", None)  # A gate ends as it began. Without one, the candidate has played itself.
     config = changed(config, changes)
-    if LoopSettings.of(config).endless:
+    loop = Loop.of(config, work_id, standing)
+    if loop.settings.endless:
         raise ArgumentError("/config/endless: an endless loop has no steps; start it with 'ringraft loop start'")
-    is_resumed = config.pop("resumed", False)
-    name = str(config.get("loop", work_id))
-    loop = Loop.of(config, name)
-    carried = {**config, "loop": name, "gate": not loop.judge.gate.is_open}
-    turn = Turn(name, loop, Progress.of(config), done, carried)
-    return turn.record_round(is_resumed=is_resumed) or turn.add_due_work()
+    step = LoopStep(loop, done, config | {"gate": not loop.judge.gate.is_open})
+    return step.record_round() or step.add_due_work()
 
 
-class Turn:
+class LoopStep:
     """The computation of one step. Where a method may return a ``Step``, None means that the cycle goes on."""
 
-    def __init__(self, name: str, loop: Loop, progress: Progress, done: Finished, carried: Mapping[str, Any]) -> None:
+    def __init__(self, loop: Loop, done: Finished, carried: Mapping[str, Any]) -> None:
         """``carried`` is never read. The next step gets it as its config, with the new progress in it."""
-        self._name = name
         self._done = done
         self._loop = loop
         self._settings = loop.settings
-        self._standing = loop.judge.standing
-        self._progress = progress
+        self._standing = loop.standing
+        self._progress = progress = loop.progress
         self._carried = carried
-        self._items = Items(name, loop, progress)
+        self._items = Items(loop)
         self._plays = loop.has_selfplay
         self._has_games = progress.step in (AFTER_TRAINING, AFTER_GATE)
         """Whether the current generation's games are played. A round is not refilled if only some of it fails."""
         self._kept_games = 0
         """The games of the current generation that stay usable, while the others are played again."""
-        self._has_begun = progress.step != END
+        self._has_begun = progress.step != AFTER_LAST_MATCHES
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
         self._rating_games: list[Item] = []
         self._promotion: dict[str, Any] = {}
@@ -133,7 +135,7 @@ class Turn:
             progress.repeats += 1
 
     def _cycle(self) -> Cycle:
-        """The loop is one that plays a generation ahead if ``max_lag`` allows it, and stops."""
+        """Return the rule of every loop for this one, which plays a generation ahead if ``max_lag`` allows it."""
         games = self._settings.num_games
         generations_left = self._settings.generations - self._progress.generation
         return Cycle(
@@ -148,33 +150,35 @@ class Turn:
         progress = self._progress
         progress.step = next_step
         progress.plan += 1
-        then = plan_item(f"{self._name}.{progress.plan}", self._name, progress.stored_in(self._carried))
+        progress.promoted = self._standing.best
+        progress.resumed = False
+        then = plan_item(f"{progress.loop}.{progress.plan}", progress.loop, progress.stored_in(self._carried))
         return Step(self._report("running", next=then["work_id"]), (*items, *self._rating_games)[:STEPS_MAX], then)
 
     def _report(self, state: str, **more: Any) -> dict[str, Any]:
-        return report_progress(self._loop, self._progress, state) | more | self._promotion
+        return report_progress(self._loop, state) | more | self._promotion
 
     def _fail(self, what: str, work_id: str, error: str) -> Step:
         return Step(self._report("failed", why=f"{what}: {work_id}: {error}", failed_item=work_id, failed_error=error))
 
     # -- what has happened -------------------------------------------------------------------------------------
 
-    def record_round(self, *, is_resumed: bool) -> Step | None:
+    def record_round(self) -> Step | None:
         progress = self._progress
         is_overruled = self._standing.choices > progress.choices
-        is_extended = progress.step == END and not self._cycle().is_over
+        is_extended = progress.step == AFTER_LAST_MATCHES and not self._cycle().is_over
         progress.choices = max(progress.choices, self._standing.choices)
         self._record_rating_games()
         if progress.step == START:
             self._start()
-        elif is_overruled or is_resumed or is_extended:
+        elif is_overruled or progress.resumed or is_extended:
             self._drop_round(is_overruled=is_overruled)
         else:
             recorders = {
                 AFTER_PLAY: self._record_games,
                 AFTER_TRAINING: self._record_training,
                 AFTER_GATE: self._judge,
-                END: self._end,
+                AFTER_LAST_MATCHES: self._end,
             }
             return recorders[progress.step]()
         return None
@@ -211,7 +215,7 @@ class Turn:
         elif progress.step == AFTER_GATE:
             progress.renumber(progress.number + 1)
             progress.retrained = [progress.repeats]  # The same seed might give the same model.
-        elif progress.step == END:
+        elif progress.step == AFTER_LAST_MATCHES:
             self._begin_generation()
 
     def _take_best(self) -> None:
@@ -347,7 +351,7 @@ class Turn:
     # -- the gate ----------------------------------------------------------------------------------------------
 
     def _gate(self) -> Gate:
-        """The first model has no other to beat, so its gate is open."""
+        """Return the candidate's gate. That of the first model is open, because it has no other to beat."""
         return self._loop.judge.gate if self._progress.best else Gate.open(self._loop.game)
 
     def _ledger(self, judge: Judge, opponent: str, matches: Finished) -> checking.Ledger:
@@ -378,7 +382,7 @@ class Turn:
             more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
             progress.judged = checking.stored_counts(total) if played else ()
-            progress.by_worker = ledger.stored().get(checking.FIELD)
+            progress.by_worker = ledger.stored()
             games = range(asked, asked + more.games)
             judge = judge.spread(more.games)
             items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
@@ -411,7 +415,7 @@ class Turn:
         candidate = progress.candidate
         assert candidate is not None
         against_best = Tally() if self._gate().is_open else tally
-        entry = report_generation(self._loop, progress, against_best, errors, passed=passed)
+        entry = report_generation(self._loop, against_best, errors, passed=passed)
         progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
         progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
         progress.first = progress.first or candidate
@@ -439,9 +443,9 @@ class Turn:
     def _add_last_matches(self) -> Step:
         progress = self._progress
         if progress.best and progress.first and progress.best != progress.first:
-            return self._wait_for(self._items.make_final_match(progress.best, progress.first), END)
+            return self._wait_for(self._items.make_final_match(progress.best, progress.first), AFTER_LAST_MATCHES)
         if self._rating_games:
-            return self._wait_for((), END)
+            return self._wait_for((), AFTER_LAST_MATCHES)
         return self._finish(None)
 
     def _end(self) -> Step:
@@ -461,7 +465,7 @@ class Turn:
         match = ledger.checked()[""]
         warning = agreement.warning([match]) or repeats.warning(match.tally.games, match.tally.distinct)
         progress.warning = warning or progress.warning
-        return self._finish(report_final(self._loop, progress, match.tally, self._settings.final_games - games))
+        return self._finish(report_final(self._loop, match.tally, self._settings.final_games - games))
 
     def _finish(self, final: Mapping[str, Any] | None) -> Step:
         best = self._progress.best
@@ -471,7 +475,7 @@ class Turn:
         if self._standing.best is None:
             return Step(report | self._standing.promotion(best))
         fields = self._loop.gauntlet_fields | {"gate": not self._loop.judge.gate.is_open, "candidate": best}
-        challenge = plan_item(f"{self._name}.promote", self._name, fields)
+        challenge = plan_item(f"{self._progress.loop}.promote", self._progress.loop, fields)
         return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 
 

@@ -6,23 +6,24 @@ During an upgrade, workers of earlier releases read and write the same fields.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
 from typing import Any, Final
 
-from ringraft.training.planners.judging import Earlier
+from ringraft.training.planners.standing import Earlier
+from ringraft.training.planners.steps import ConfigPart
 
 START: Final = "play"
 AFTER_PLAY: Final = "train"
 AFTER_TRAINING: Final = "judge"
 AFTER_GATE: Final = "promote"
-END: Final = "end"
-"""The names of steps: the first, and those that wait for self-play, a training, a gate and the last matches."""
-_ALWAYS_STORED: Final = ("generation", "best", "first", "tries", "positions")
-"""Earlier releases need these fields even at their defaults, and give a meaning to the absence of others."""
+AFTER_LAST_MATCHES: Final = "end"
+"""A step is named for the items that it waits for. The values are stored and public, and say what it does next."""
 
 
-@dataclass(slots=True)
-class Progress:
+class Progress(ConfigPart):
+    ALWAYS_STORED = ("generation", "best", "first", "tries", "positions", "promoted")
+
+    loop: str = ""
+    """The loop's id, which is that of its first step."""
     step: str = START
     plan: int = 0
     """The number of the step."""
@@ -33,11 +34,15 @@ class Progress:
     history: Sequence[Mapping[str, Any]] = ()
     best: str | None = None
     """The loop's best model, which need not be the run's."""
+    promoted: str | None = None
+    """The run's best model at the last step, or at the start of an endless loop."""
     first: str | None = None
     """The opponent of the final match."""
     earlier: Earlier | None = None
     choices: int = 0
     """How often the best model had been set from outside when the last step was taken."""
+    resumed: bool = False
+    """Whether this step repeats one that has failed."""
     repeats: int = 0
     """How often work was repeated, which needs new ids and seeds."""
     past: Sequence[int] = ()
@@ -68,19 +73,6 @@ class Progress:
 
     first_error: str | None = None
     warning: str | None = None
-
-    @classmethod
-    def of(cls, config: Mapping[str, Any]) -> Progress:
-        return cls(**{field.name: config[field.name] for field in fields(cls) if field.name in config})
-
-    def stored_in(self, config: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the config with this progress in place of its own."""
-        stored = dict(config)
-        for field in fields(self):
-            stored[field.name] = getattr(self, field.name)
-            if stored[field.name] == field.default and field.name not in _ALWAYS_STORED:
-                del stored[field.name]
-        return stored
 
     @property
     def number(self) -> int:

@@ -7,17 +7,18 @@ from typing import Any
 
 from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
 from ringraft.training.planners.loop import Loop
-from ringraft.training.planners.rounds.progress import Progress
-from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.ratings.statistics import Decision, Interval, Tally, elo, wilson
+from ringraft.training.planners.standing import Standing
+from ringraft.training.planners.steps import Finished
+from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 
 
-def report_running(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+def report_running(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
     """Report a loop while the items of its current step are unfinished."""
-    return report_progress(Loop.of(config), Progress.of(config), "running")
+    return report_progress(Loop.of(config), "running")
 
 
-def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any]:
+def report_progress(loop: Loop, state: str) -> dict[str, Any]:
+    progress = loop.progress
     notes = {
         "first_error": progress.first_error,
         "warning": progress.warning,
@@ -38,8 +39,9 @@ def report_progress(loop: Loop, progress: Progress, state: str) -> dict[str, Any
     }
 
 
-def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
+def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
     """Return the candidate's entry in the history. ``tally`` has its games against the best model."""
+    progress = loop.progress
     assert progress.candidate is not None
     entry = new_entry(
         progress.generation,
@@ -63,19 +65,15 @@ def report_generation(loop: Loop, progress: Progress, tally: Tally, errors: int,
     return entry | gate_fields(progress.best, match, errors=errors, is_promoted=passed)
 
 
-def report_final(loop: Loop, progress: Progress, tally: Tally, errors: int) -> dict[str, Any]:
+def report_final(loop: Loop, tally: Tally, errors: int) -> dict[str, Any]:
     return {
-        "model": progress.best,
-        "against": progress.first,
+        "model": loop.progress.best,
+        "against": loop.progress.first,
         "games": tally.games,
         "wins": tally.wins,
         "draws": tally.draws,
         "losses": tally.losses,
         "errors": errors,
-        "score": _rounded(wilson(tally, players=loop.game.players), 4),
-        "elo": _rounded(elo(tally, loop.game.players), 1),
+        "score": wilson(tally, players=loop.game.players).rounded(4),
+        "elo": elo(tally, loop.game.players).rounded(1),
     }
-
-
-def _rounded(interval: Interval, digits: int) -> dict[str, float]:
-    return {name: round(getattr(interval, name), digits) for name in ("value", "low", "high")}

@@ -1,0 +1,26 @@
+"""A plan's settings and its progress are stored in one config, so each name must belong to one of them."""
+
+import pytest
+
+from ringraft.games.loop_settings import SETTINGS
+from ringraft.training.plan_item import CLUSTER_FIELD
+from ringraft.training.planners import cmaes, gauntlet, tournament
+from ringraft.training.planners.game import GAME_KEYS
+from ringraft.training.planners.rounds import progress
+
+OF_EVERY_PLAN = {*GAME_KEYS, "trainer_plays", "planner", CLUSTER_FIELD}
+PLANNERS = pytest.mark.parametrize("planner", [cmaes, gauntlet, tournament])
+
+
+def test_no_setting_of_a_loop_has_the_name_of_a_part_of_its_progress():
+    assert {*SETTINGS, *OF_EVERY_PLAN} & {*progress.Progress.__struct_fields__} == set()
+
+
+@PLANNERS
+def test_no_setting_of_another_plan_has_the_name_of_a_part_of_its_progress(planner):
+    assert {*planner.Settings.__struct_fields__, *OF_EVERY_PLAN} & {*planner.Progress.__struct_fields__} == set()
+
+
+@PLANNERS
+def test_every_field_of_a_request_reaches_the_settings_or_the_game(planner):
+    assert planner.BODY.fields.keys() - {*planner.Settings.__struct_fields__, *GAME_KEYS, "simulations"} == set()
