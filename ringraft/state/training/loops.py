@@ -1,6 +1,9 @@
-"""Reads training loops: their items, their steps, and the names of their items and campaigns.
+"""Reads what the state has about training loops, for ``apply`` and for the leader. ``decide/`` changes it.
 
-Ids are for people. An item belongs to a loop by its ``Origin``.
+An item belongs to a loop by its ``Origin``. A *step* is a ``plan`` item, which decides once the items that it depends
+on have ended. Logs from before ``CONTROLLER_SINCE`` have no origins, and are replayed by reading the items' ids.
+
+In this order: an item's loop, the steps, items that cannot start, a training's window, and an endless loop's ids.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ TRAINER_PLAYS_SINCE = 10
 
 
 def origin_of(spec: ItemSpec) -> Origin | None:
-    """Return an item's origin, also for one from before version 9. None if a user or a worker chose the item."""
+    """Return an item's origin, which an old item has in its id. None if a user or a worker chose the item."""
     new = spec.new
     if new.origin is not None:
         return new.origin
@@ -43,19 +46,6 @@ def origin_of(spec: ItemSpec) -> Origin | None:
 def purpose_of(item: Item) -> Purpose | None:
     origin = origin_of(item.spec)
     return None if origin is None else origin.purpose
-
-
-def runs_loop_planner(new: NewItem) -> bool:
-    return new.work_type == "plan" and unpacked_map(new.config).get("planner") == "loop"
-
-
-def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
-    """Give a gauntlet's step the origin that keeps it for the leader, whoever adds it."""
-    if tables.version < CONTROLLER_SINCE or step.origin is not None or not step.class_key:
-        return step
-    if unpacked_map(step.config).get("planner") != "gauntlet":
-        return step
-    return replace(step, origin=Origin("", 0, Purpose.STEP))
 
 
 def loop_id_of(tables: TrainingTables, item: Item) -> str:
@@ -78,6 +68,17 @@ def generation_of(tables: TrainingTables, item: Item) -> int:
     return 0 if origin is None else origin.generation
 
 
+def live_items(tables: TrainingTables, loop_id: str) -> list[Item]:
+    """Return a loop's unfinished items, oldest first. The index also has other items whose ids look like its own."""
+    indexed = (tables.items[work_id] for work_id in tables.indexes.loop_items.get(loop_id, ()))
+    items = (item for item in indexed if loop_id_of(tables, item) == loop_id)
+    return sorted(items, key=lambda item: item.spec.seq)
+
+
+def runs_loop_planner(new: NewItem) -> bool:
+    return new.work_type == "plan" and unpacked_map(new.config).get("planner") == "loop"
+
+
 def is_step(tables: TrainingTables, item: Item) -> bool:
     """Return whether a loop's item is one of the steps that drive a loop with an end, and not a gauntlet's."""
     if tables.version < CONTROLLER_SINCE:
@@ -85,36 +86,21 @@ def is_step(tables: TrainingTables, item: Item) -> bool:
     return runs_loop_planner(item.spec.new)
 
 
-def live_items(tables: TrainingTables, loop_id: str) -> list[Item]:
-    """Return a loop's unfinished items, oldest first. The index also has those that version 8 would count."""
-    named = (tables.items[work_id] for work_id in tables.indexes.loop_items.get(loop_id, ()))
-    own = (item for item in named if loop_id_of(tables, item) == loop_id)
-    return sorted(own, key=lambda item: item.spec.seq)
-
-
-def next_origin(tables: TrainingTables, loop_id: str, purpose: Purpose) -> Origin | None:
-    """Return the origin of an item that an endless loop makes now. None if ``loop_id`` is empty."""
-    if not loop_id or tables.version < CONTROLLER_SINCE:
-        return None
-    return Origin(loop_id, next_generation(tables, tables.loops[loop_id]), purpose)
-
-
-def revision_of(tables: TrainingTables, key: str, loop: LoopRecord | None) -> int:
-    """Return a number that rises with each promotion and rollback of a run, and with each change of its loop."""
-    revision = generations.ancestry_of(tables, key).choices
-    if key in tables.configs:
-        revision += tables.configs[key].promotions
-    if loop is not None:
-        revision += loop.revision
-    return revision
+def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
+    """Return a gauntlet's step with the origin that keeps it for the leader. Other steps are returned unchanged."""
+    if tables.version < CONTROLLER_SINCE or step.origin is not None or not step.class_key:
+        return step
+    if unpacked_map(step.config).get("planner") != "gauntlet":
+        return step
+    return replace(step, origin=Origin("", 0, Purpose.STEP))
 
 
 def live_steps(tables: TrainingTables, key: str) -> list[Item]:
     """Return the unfinished steps of a run's loops and gauntlets, oldest first."""
     variant, _, experiment = key.partition(SEPARATOR)
-    named = (tables.items[work_id] for work_id in tables.indexes.steps.get((variant, experiment), ()))
-    own = (item for item in named if is_for_leader(item.spec) or loop_id_of(tables, item))
-    return sorted(own, key=lambda item: item.spec.seq)
+    indexed = (tables.items[work_id] for work_id in tables.indexes.steps.get((variant, experiment), ()))
+    steps = (item for item in indexed if is_for_leader(item.spec) or loop_id_of(tables, item))
+    return sorted(steps, key=lambda item: item.spec.seq)
 
 
 def awaited_by(tables: TrainingTables, step: Item) -> list[Item]:
@@ -133,6 +119,16 @@ def due_steps(tables: TrainingTables, key: str, wall_ms: int) -> list[Item]:
         if (loop is None or not loop.is_held) and all(item.is_final for item in awaited_by(tables, step)):
             due.append(step)
     return due
+
+
+def revision_of(tables: TrainingTables, key: str, loop: LoopRecord | None) -> int:
+    """Return a number that rises with each promotion and rollback of a run, and with each change of its loop."""
+    revision = generations.ancestry_of(tables, key).choices
+    if key in tables.configs:
+        revision += tables.configs[key].promotions
+    if loop is not None:
+        revision += loop.revision
+    return revision
 
 
 def version_of(item: Item) -> int:
@@ -154,7 +150,7 @@ def could_not_start(item: Item) -> bool:
 
 
 def why_delayed(tables: TrainingTables, loop: LoopRecord) -> str | None:
-    """Explain why an active loop backs off, or why its next step is refused."""
+    """Return why an active loop backs off, or why its next step is refused. None if neither is so."""
     if (back_off := loop.back_off) is not None:
         when = "now" if back_off.until_wall_ms is None else f"at {rfc3339(back_off.until_wall_ms)}"
         return f"its items cannot start, and it tries again {when}: {back_off.cause.work_id}: {back_off.cause.error}"
@@ -165,21 +161,23 @@ def why_delayed(tables: TrainingTables, loop: LoopRecord) -> str | None:
 
 
 def with_new_games(tables: TrainingTables, loop: LoopRecord, size: WindowSize) -> WindowSize:
-    """Widen a loop's default window to every game since the run's last training. A user's window has one measure."""
+    """Return a training's window, widened to every game since the run's last training if it is the default one.
+
+    The default is the only window with a size both in games and in files.
+    """
     games, items, files = size
     if not (games and files) or tables.version < CONTROLLER_SINCE:
         return size
     dataset = games_of(tables, loop.key)
-    totals = dataset.totals
-    seen = _games_at_last_training(tables, loop.key, dataset.born)
-    if seen is None and tables.version >= NEW_GAMES_SINCE and dataset.key == loop.key and is_untrained(dataset):
-        seen = 0
-    if seen is None:
+    old_games = _games_at_last_training(tables, loop.key, dataset.born)
+    if old_games is None and tables.version >= NEW_GAMES_SINCE and dataset.key == loop.key and is_untrained(dataset):
+        old_games = 0
+    if old_games is None:
         new_games = tables.loop_usage[loop.loop_id].games
     else:
-        new_games = totals.games - seen
+        new_games = dataset.totals.games - old_games
         if filter_of(tables, dataset):
-            new_games -= excluded_games(tables, dataset, seen, totals.items)
+            new_games -= excluded_games(tables, dataset, old_games, dataset.totals.items)
     return max(games, min(new_games, COUNT_MAX)), items, files
 
 
@@ -192,23 +190,30 @@ def _games_at_last_training(tables: TrainingTables, key: str, born: int) -> int 
     return None
 
 
-def campaign_id(order: CampaignOrder) -> str:
-    """The id of an endless loop's campaign."""
-    return f"{order.loop}.{_part(order)}"
-
-
 def next_generation(tables: TrainingTables, loop: LoopRecord) -> int:
-    """The generation of an endless loop's next model. Others may have added models since its last."""
+    """Return the generation of an endless loop's next model. Others may have added models since its last."""
     return max(loop.trained, generations.newest(tables, loop.key)) + 1
 
 
+def next_origin(tables: TrainingTables, loop_id: str, purpose: Purpose) -> Origin | None:
+    """Return the origin of an item that an endless loop makes now. None if ``loop_id`` is empty."""
+    if not loop_id or tables.version < CONTROLLER_SINCE:
+        return None
+    return Origin(loop_id, next_generation(tables, tables.loops[loop_id]), purpose)
+
+
+def campaign_id(order: CampaignOrder) -> str:
+    """Return the id of an endless loop's campaign."""
+    return f"{order.loop}.{_part(order)}"
+
+
 def item_id(tables: TrainingTables, loop: LoopRecord, order: CampaignOrder, number: int) -> str:
-    """The id of an item of an endless loop's campaign. It names the generation that is trained next."""
+    """Return the id of an item of an endless loop's campaign. It names the generation that is trained next."""
     return f"{loop.loop_id}.g{next_generation(tables, loop)}.{_part(order)}.{number}"
 
 
 def gate_id(loop: LoopRecord, generation: int) -> str:
-    """The id of the gauntlet that judges a model of an endless loop."""
+    """Return the id of the gauntlet that judges a model of an endless loop."""
     return f"{loop.loop_id}.g{generation}.gate"
 
 
