@@ -70,12 +70,12 @@ def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     return None
 
 
-def make_checks(judge: Judge, name: str, part: str, candidate: str, best: str) -> list[Item]:
+def make_checks(judge: Judge, part: str, candidate: str, best: str) -> list[Item]:
     """Create the games of each model against itself, which show whose fault it is that their match failed."""
     games = range(CHECK_ROTATIONS * judge.game.players)
     return [
-        *judge.match(name, f"{part}.candidate", (candidate, candidate), games, None),
-        *judge.match(name, f"{part}.best", (best, best), games, None),
+        *judge.match(f"{part}.candidate", (candidate, candidate), games, None),
+        *judge.match(f"{part}.best", (best, best), games, None),
     ]
 
 

@@ -40,17 +40,8 @@ from ringraft.games.arguments import (
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
-from ringraft.training.planners import checking
+from ringraft.training.planners import checking, gate
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.gate import (
-    REPLACED,
-    decide,
-    is_best_broken,
-    make_checks,
-    take_games_after_void,
-    take_next_games,
-    void_warning,
-)
 from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rotations
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ERROR_CHARS_MAX, TALLY, ConfigPart, Finished, Step, check_step
@@ -147,7 +138,6 @@ class Progress(ConfigPart):
 class Gauntlet:
     """The input of a gauntlet's step, and what follows from it."""
 
-    name: str
     settings: Settings
     progress: Progress
     game: Game
@@ -171,22 +161,22 @@ class Gauntlet:
         games = settings.num_games or min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)
         # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
         is_wanted = True if settings.gate is None and settings.opponents != [] else settings.gate
-        gate = Gate.of(game, standing, test, games, is_wanted=is_wanted)
-        if settings.threshold is not None and not gate.is_open:
+        own_gate = Gate.of(game, standing, test, games, is_wanted=is_wanted)
+        if settings.threshold is not None and not own_gate.is_open:
             # An endless loop judges as any loop does: by one match, and its first model only has to play.
             is_first = not progress.round and standing.best is None
-            gate = Gate.open(game) if is_first else Gate(MinScore(settings.threshold, game.players), games)
-        opponents = (candidate,) if gate.is_open else _opponents(settings, progress, game, standing.best)
-        if candidate in opponents and not gate.is_open:
+            own_gate = Gate.open(game) if is_first else Gate(MinScore(settings.threshold, game.players), games)
+        opponents = (candidate,) if own_gate.is_open else _opponents(settings, progress, game, standing.best)
+        if candidate in opponents and not own_gate.is_open:
             raise ArgumentError(f"opponents: the candidate {candidate} cannot play against itself")
         per_round = settings.games_per_round
-        check_step(len(opponents), min(per_round, gate.games), settings.games_per_item)
+        check_step(len(opponents), min(per_round, own_gate.games), settings.games_per_item)
         simulations = game.description.option(config, "simulations", stage="match")
-        judge = Judge(game, standing, gate, settings.games_per_item, simulations, settings.rating_share)
-        if standing.program_seats and per_round < gate.games:
-            per_round = whole_rotations(per_round, game.players)
         name = str(progress.gauntlet or work_id)
-        return cls(name, settings, progress, game, standing, opponents, judge, per_round, test)
+        judge = Judge(name, game, standing, own_gate, settings.games_per_item, simulations, settings.rating_share)
+        if standing.program_seats and per_round < own_gate.games:
+            per_round = whole_rotations(per_round, game.players)
+        return cls(settings, progress, game, standing, opponents, judge, per_round, test)
 
     @property
     def generations(self) -> dict[str, int]:
@@ -201,38 +191,38 @@ class Gauntlet:
 def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
     """Return the next step: the decision, or another round against the undecided opponents."""
     gauntlet = Gauntlet.of(config, work_id, standing)
-    settings, progress, gate = gauntlet.settings, gauntlet.progress, gauntlet.judge.gate
+    settings, progress, judge = gauntlet.settings, gauntlet.progress, gauntlet.judge
     ledger = _record_round(gauntlet, done)
     matches = ledger.checked()
     report = _report(gauntlet, ledger)
     if settings.promote and standing.best == model_name(settings.candidate):
         return Step(report | {"state": "done", "why": "the candidate is already the best model"})
-    has_asked_all = progress.asked >= gate.games + ledger.extra_games
+    has_asked_all = progress.asked >= judge.gate.games + ledger.extra_games
     has_games = any(total.games for total in ledger.totals.values())
     if not has_games and progress.round and (has_asked_all or progress.round >= EMPTY_ROUNDS_MAX):
-        more = None if progress.checked else take_games_after_void(gate, ledger, done.values(), progress.asked)
-        if more is None:
+        more = gate.take_games_after_void(judge.gate, ledger, done.values(), progress.asked)
+        if more is None or progress.checked:
             return _without_games(gauntlet, config, done, report)
     else:
-        more = take_next_games(gate, ledger, matches, progress.asked, gauntlet.games_per_round)
+        more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, gauntlet.games_per_round)
     if more is None:
         report["state"] = "done"
-        if warning := void_warning(gate, matches):
+        if warning := gate.void_warning(judge.gate, matches):
             report["warning"] = warning
         return _conclude(gauntlet, config, report) if settings.promote else Step(report)
     if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
         del report["rounds"]  # They are counted anew.
         return _restart_against_best(gauntlet, config, report)
-    judge = gauntlet.judge.spread(more.games)
+    judge = judge.spread(more.games)
     games = range(progress.asked, progress.asked + more.games)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
         if opponent in more.opponents:
             part = f"o{index}" if settings.promote else f"test.o{index}"
             players = (settings.candidate, opponent)
-            spawn += judge.match(gauntlet.name, part, players, games, _seed(gauntlet, index), more.avoided)
+            spawn += judge.match(part, players, games, _seed(gauntlet, index), more.avoided)
     following = _next_config(gauntlet, config, ledger, games.stop)
-    then = plan_item(f"{gauntlet.name}.{progress.round + 1}", gauntlet.name, following)
+    then = plan_item(f"{judge.name}.{progress.round + 1}", judge.name, following)
     return Step(report | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
@@ -243,7 +233,7 @@ def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking
     if gauntlet.generations:
         fixed["opponent_generations"] = gauntlet.generations
     return Progress(
-        gauntlet=gauntlet.name,
+        gauntlet=gauntlet.judge.name,
         round=gauntlet.progress.round + 1,
         asked=asked,
         tallies={opponent: [total.wins, total.draws, total.losses] for opponent, total in totals},
@@ -258,22 +248,22 @@ def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking
 
 def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished, report: dict[str, Any]) -> Step:
     """Fail, unless the fault is the best model's: the candidate replaces one that cannot even play against itself."""
-    name, candidate, best = gauntlet.name, gauntlet.settings.candidate, gauntlet.standing.best
+    name, candidate, best = gauntlet.judge.name, gauntlet.settings.candidate, gauntlet.standing.best
     progress = gauntlet.progress
     failed = {"failed_item": min(done)} if done else {}
     failure = Step(report | {"state": "failed", "why": f"no game finished: {progress.first_error}"} | failed)
     if not gauntlet.settings.promote or not gauntlet.plays_only(best):
         return failure
     if not progress.checked:
-        checks = make_checks(gauntlet.judge, name, "check", candidate, gauntlet.opponents[0])
+        checks = gate.make_checks(gauntlet.judge, "check", candidate, gauntlet.opponents[0])
         waiting = Progress.of(config)  # This round's games are not carried over.
         waiting.checked, waiting.first_error, waiting.promoted = True, progress.first_error, best
         then = plan_item(f"{name}.check", name, waiting.stored_in(config))
         return Step(report | {"state": "running", "next": then["work_id"]}, tuple(checks), then)
-    if not is_best_broken(done.values(), candidate):
+    if not gate.is_best_broken(done.values(), candidate):
         return failure
     promotion = gauntlet.standing.promotion(model_name(candidate))
-    warning = REPLACED.format(best=best, error=progress.first_error)
+    warning = gate.REPLACED.format(best=best, error=progress.first_error)
     return Step(report | {"state": "done", "passed": True, "warning": warning} | promotion)
 
 
@@ -310,24 +300,25 @@ def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str
         return step
     games, turn = gauntlet.settings.played + report["games"], derived_seed(candidate) % TURNS
     seed = None if (base := _seed(gauntlet, 0)) is None else derived_seed(base, candidate)
-    spawn = judge.rating_matches(gauntlet.name, "", best, earlier, games, turn, seed)
-    spawn += judge.control_match(gauntlet.name, "", best, standing.generations.get(candidate, 0), games, seed)
+    spawn = judge.rating_matches("", best, earlier, games, turn, seed)
+    spawn += judge.control_match("", best, standing.generations.get(candidate, 0), games, seed)
     return replace(step, spawn=tuple(spawn))
 
 
 def _seed(gauntlet: Gauntlet, index: int) -> int | None:
     """Return the seed that the items against one opponent share. With None, each item derives its own from its id."""
     if gauntlet.settings.seed is None and gauntlet.game.description.pairs_openings:
-        return derived_seed(gauntlet.name, index)
+        return derived_seed(gauntlet.judge.name, index)
     return gauntlet.settings.seed
 
 
 def _restart_against_best(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
     """Return a step that starts the gauntlet again, with the best model as the only opponent."""
     settings = {key: value for key, value in config.items() if key not in Progress.__struct_fields__}
-    before = RESTARTED_NAME.match(gauntlet.name)
-    following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{gauntlet.name}.r1"
-    then = plan_item(following, gauntlet.name, settings | {"opponents": [gauntlet.standing.best]})
+    name = gauntlet.judge.name
+    before = RESTARTED_NAME.match(name)
+    following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{name}.r1"
+    then = plan_item(following, name, settings | {"opponents": [gauntlet.standing.best]})
     return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
 
 
@@ -372,8 +363,7 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
     matches = ledger.checked()
     tallies = {opponent: match.tally for opponent, match in matches.items()}
-    overall = decide(gauntlet.judge.gate, matches)
-    total = sum(tallies.values(), Tally())
+    overall = gate.decide(gauntlet.judge.gate, matches)
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
     warning = repeats.warning(repeated.games, repeated.distinct)
     if warning:
@@ -387,10 +377,7 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
         "candidate": gauntlet.settings.candidate,
         "decision": str(overall),
         "passed": overall is Decision.BETTER,
-        "games": total.games,
-        "wins": total.wins,
-        "draws": total.draws,
-        "losses": total.losses,
+        **sum(tallies.values(), Tally()).as_fields(),
         "errors": gauntlet.progress.errors,
         "first_error": gauntlet.progress.first_error,
         "rounds": gauntlet.progress.round,
@@ -400,11 +387,8 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
         "opponents": [
             {
                 "opponent": opponent,
-                "games": tally.games,
+                **tally.as_fields(),
                 "distinct": round(tally.distinct) if tally.pairs else None,
-                "wins": tally.wins,
-                "draws": tally.draws,
-                "losses": tally.losses,
                 "score": wilson(tally, players=gauntlet.game.players).rounded(SHOWN_DIGITS),
                 "elo": elo(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
                 "decision": str(gauntlet.judge.gate.decide(tally)),

@@ -2,7 +2,7 @@
 
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
-agents. Only those measure the gain.
+agents. Only those measure the gain. They are counted in *rotations*, in which the best model has each seat once.
 """
 
 from __future__ import annotations
@@ -34,12 +34,14 @@ SLOTS_PER_GATE_ITEM: Final = 4
 SPREAD_SLOTS_MIN: Final = 12
 """A smaller cluster keeps ``games_per_item``, because each item has to load its models."""
 GATE_ITEMS_MAX: Final = 100
-GATE_ITEM_ROUNDS_MIN: Final = 2
+GATE_ITEM_ROTATIONS_MIN: Final = 2
 """A gate's item plays each seat this often at least, so that it can notice repeated games."""
 NEAR: Final = 8
 """Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""
 DISTANT_SHARE: Final = 0.05
 """The share of its turns that a far weaker or stronger opponent keeps, so that a wrong rating can still show."""
+STRONGEST_EVERY, PEER_EVERY = 3, 2
+"""With room for one or two opponents, the strongest model and the peer each play once in this many turns."""
 CONTROL_GAMES: Final = 120
 """The most games of a model against itself. They nearly always show a candidate that has two of four seats."""
 CONTROL_EVERY: Final = 64
@@ -105,8 +107,9 @@ class Gate:
 
 @dataclass(slots=True)
 class Judge:
-    """Creates the matches of one plan."""
+    """Creates the matches of the plan whose id is ``name``."""
 
+    name: str
     game: Game
     standing: Standing
     gate: Gate
@@ -125,19 +128,14 @@ class Judge:
         if slots < SPREAD_SLOTS_MIN or items <= math.ceil(games / self.games_per_item):
             return self
         seats = self.game.players
-        rounds = max(GATE_ITEM_ROUNDS_MIN, math.ceil(games / (items * seats)))
-        return replace(self, games_per_item=min(self.games_per_item, rounds * seats))
+        rotations = max(GATE_ITEM_ROTATIONS_MIN, math.ceil(games / (items * seats)))
+        return replace(self, games_per_item=min(self.games_per_item, rotations * seats))
 
     def match(
-        self,
-        name: str,
-        part: str,
-        players: tuple[str, str],
-        games: range,
-        seed: int | None,
-        avoided: Sequence[str] = (),
+        self, part: str, players: tuple[str, str], games: range, seed: int | None, avoided: Sequence[str] = ()
     ) -> list[Item]:
-        """Create the evaluation items that play the ``games`` of a match of plan ``name``, by their numbers."""
+        """Create the evaluation items that play the ``games`` of a match, by their numbers. ``part`` is in the ids."""
+        name = self.name
         fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
         sizes = {first: min(self.games_per_item, games.stop - first) for first in games[:: self.games_per_item]}
         return [
@@ -147,50 +145,58 @@ class Judge:
         ]
 
     def rating_matches(
-        self, name: str, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int | None
+        self, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int | None
     ) -> list[Item]:
         """Create the rating games that follow one decision, for which ``other_games`` were played.
 
-        ``turn`` differs from one decision to the next. It varies the opponents, and carries fractions of a game over.
-        The members of a league get half of the games.
+        ``turn`` numbers the decisions. It varies the opponents, and carries fractions of a rotation over.
         """
         seats = self.game.players
-        wanted = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
-        earlier_rounds = int(turn * wanted)
-        rounds = int((turn + 1) * wanted) - earlier_rounds
-        members = [member for member in self.standing.league if member != best]
-        league_rounds = (rounds + turn % 2) // 2 if members else 0
-        rounds -= league_rounds
-        count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
-        shares: Counter[str] = Counter()
-        # A built-in game's other agents are slow searches that measure nothing new.
-        agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
-        strongest, peer = self.standing.strongest, self.standing.peer
-        opponents = _opponents(best, earlier, agents, count, turn, self.standing.distant)
-        if strongest and strongest not in (best, *opponents) and (count > 2 or turn % 3 == 0):
-            opponents[min(1, count - 1)] = strongest
-        if peer and peer != best and (count > 2 or turn % 2):
-            opponents[-1] = peer
-        for place, opponent in enumerate(opponents):
-            shares[opponent] += seats * len(range(place, rounds, count))
-        members = members[: max(1, league_rounds * seats // LEAGUE_MATCH_MIN)]
-        for place, member in enumerate(members):
-            shares[member] += seats * len(range(place, league_rounds, len(members)))
+        per_turn = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
+        earlier_rotations = int(turn * per_turn)
+        rotations = int((turn + 1) * per_turn) - earlier_rotations
+        games_against: Counter[str] = Counter()
+        for opponents, share in self._rating_shares(best, earlier, rotations, turn):
+            for place, opponent in enumerate(opponents):
+                games_against[opponent] += seats * len(range(place, share, len(opponents)))
         items = []
-        for place, (opponent, games) in enumerate(shares.items()):
+        for place, (opponent, games) in enumerate(games_against.items()):
             # The control match has the number between.
             part = f"{prefix}{RATING_PART}.{place if place < RATING_OPPONENTS_MAX else place + 1}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-            items += self.match(name, part, (best, opponent), range(games), own_seed)
+            items += self.match(part, (best, opponent), range(games), own_seed)
         if self.standing.takes_first_game:
             # The same two agents meet again and again, and must not play the same lines of a book each time.
             for item in items:
-                item["config"]["first_game"] += earlier_rounds * seats
+                item["config"]["first_game"] += earlier_rotations * seats
         return items
 
-    def control_match(
-        self, name: str, prefix: str, model: str, generation: int, other_games: int, seed: int | None
-    ) -> list[Item]:
+    def _rating_shares(self, best: str, earlier: Earlier, rotations: int, turn: int) -> list[tuple[list[str], int]]:
+        """Return the table of who plays the best model. Each row has opponents, and the rotations that they divide."""
+        seats = self.game.players
+        members = [member for member in self.standing.league if member != best]
+        # A league gets half, and an odd rotation in every second turn.
+        for_league = (rotations + turn % 2) // 2 if members else 0
+        for_others = rotations - for_league
+        room = max(1, min(RATING_OPPONENTS_MAX, for_others * seats // RATING_MATCH_MIN))
+        return [
+            (self._choose_opponents(best, earlier, room, turn), for_others),
+            (members[: max(1, for_league * seats // LEAGUE_MATCH_MIN)], for_league),
+        ]
+
+    def _choose_opponents(self, best: str, earlier: Earlier, room: int, turn: int) -> list[str]:
+        """Return ``room`` opponents. The run's strongest model and its peer take the places of drawn ones."""
+        # A built-in game's other agents are slow searches that measure nothing new.
+        agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
+        opponents = _draw_opponents(best, earlier, agents, room, turn, self.standing.distant)
+        strongest, peer = self.standing.strongest, self.standing.peer
+        if strongest and strongest not in (best, *opponents) and (room > 2 or turn % STRONGEST_EVERY == 0):
+            opponents[min(1, room - 1)] = strongest
+        if peer and peer != best and (room > 2 or turn % PEER_EVERY == 1):
+            opponents[-1] = peer
+        return opponents
+
+    def control_match(self, prefix: str, model: str, generation: int, other_games: int, seed: int | None) -> list[Item]:
         """Create the games of a model against itself, if they are due. They show whether matches favour a side.
 
         ``other_games`` were played for this generation, and keep the match small in a small loop.
@@ -201,7 +207,7 @@ class Judge:
         games = whole_rotations(min(CONTROL_GAMES, other_games + self.gate.games), self.game.players)
         part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"
         own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-        return self.match(name, part, (model, model), range(games), own_seed)
+        return self.match(part, (model, model), range(games), own_seed)
 
 
 def whole_rotations(games: int, players: int) -> int:
@@ -212,10 +218,10 @@ def whole_rotations(games: int, players: int) -> int:
     return games - games % players or games
 
 
-def _opponents(
+def _draw_opponents(
     best: str, earlier: Earlier, agents: Sequence[str], count: int, turn: int, distant: Sequence[str]
 ) -> list[str]:
-    """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the ``agents``.
+    """Return ``count`` opponents: the previous best model, and in turns the other earlier ones and the ``agents``.
 
     The first agent is the anchor. The others together get as many turns as it does. If there is room for only one
     opponent, the previous best model gets half of the turns. The turns that ``distant`` opponents lose go to all

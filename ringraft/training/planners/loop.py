@@ -65,7 +65,9 @@ class Loop:
             game=game,
             standing=standing,
             game_fields={key: config[key] for key in GAME_KEYS if key in config},
-            judge=Judge(game, standing, gate, games_per_item, settings.simulations, settings.rating_share),
+            judge=Judge(
+                progress.loop, game, standing, gate, games_per_item, settings.simulations, settings.rating_share
+            ),
             games_per_item=games_per_item,
             seed=derived_seed(progress.loop, "loop") if settings.seed is None else settings.seed,
         )

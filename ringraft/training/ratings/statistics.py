@@ -67,6 +67,9 @@ class Tally:
         if min(self.wins, self.draws, self.losses) < 0:
             raise ValueError(f"game counts must not be below 0: {self.wins}, {self.draws}, {self.losses}")
 
+    def as_fields(self) -> dict[str, int]:
+        return {"games": self.games, "wins": self.wins, "draws": self.draws, "losses": self.losses}
+
     def __add__(self, other: Tally) -> Tally:
         counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
         repeats = self.pairs + other.pairs, self.equal_pairs + other.equal_pairs

@@ -63,25 +63,23 @@ class Items:
         self, judge: Judge, players: tuple[str, str], games: range, avoided: Sequence[str]
     ) -> list[Item]:
         part = f"g{self._number}.judge"
-        items = judge.match(self.name, part, players, games, self._seed(part), avoided)
+        items = judge.match(part, players, games, self._seed(part), avoided)
         return _with_origin(items, self._number, Purpose.GATE)
 
     def make_checks(self, candidate: str, best: str) -> list[Item]:
-        items = make_checks(self.loop.judge, self.name, f"g{self._number}.judge.check", candidate, best)
+        items = make_checks(self.loop.judge, f"g{self._number}.judge.check", candidate, best)
         return _with_origin(items, self._number, Purpose.GATE)
 
     def make_rating_games(self, best: str, other_games: int) -> list[Item]:
         earlier = self.progress.earlier or ()
         items = self.loop.judge.rating_matches(
-            self.name, f"g{self._number}.", best, earlier, other_games, self.progress.generation, self.loop.seed
+            f"g{self._number}.", best, earlier, other_games, self.progress.generation, self.loop.seed
         )
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_control_match(self, model: str, other_games: int) -> list[Item]:
         generation = self.progress.generation + 1
-        items = self.loop.judge.control_match(
-            self.name, f"g{self._number}.", model, generation, other_games, self.loop.seed
-        )
+        items = self.loop.judge.control_match(f"g{self._number}.", model, generation, other_games, self.loop.seed)
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_anchor_match(self, model: str) -> list[Item]:
@@ -93,7 +91,7 @@ class Items:
         return self._make_match(self._repeated("final"), (best, first), self.loop.settings.final_games)
 
     def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
-        items = self.loop.judge.match(self.name, part, players, range(games), self._seed(part))
+        items = self.loop.judge.match(part, players, range(games), self._seed(part))
         return _with_origin(items, 0, Purpose.TEST)
 
     def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:

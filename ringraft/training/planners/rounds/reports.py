@@ -69,10 +69,7 @@ def report_final(loop: Loop, tally: Tally, errors: int) -> dict[str, Any]:
     return {
         "model": loop.progress.best,
         "against": loop.progress.first,
-        "games": tally.games,
-        "wins": tally.wins,
-        "draws": tally.draws,
-        "losses": tally.losses,
+        **tally.as_fields(),
         "errors": errors,
         "score": wilson(tally, players=loop.game.players).rounded(4),
         "elo": elo(tally, loop.game.players).rounded(1),
