@@ -19,7 +19,7 @@ from rich.progress import track
 from bench.verdicts import ANCHOR, ANCHOR_ELO, FIRST_ELO, Case, Run
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.fit import rate_pool
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.verdict import State, verdict
 
 Row = dict[str, Any]
@@ -35,7 +35,7 @@ class WatchedRun(Run):
         self.distant_games = 0
 
     def ratings(self) -> Ratings:
-        return rate_pool(self.pool, {ANCHOR: ANCHOR_ELO})
+        return rate_sums(self.sums, {ANCHOR: ANCHOR_ELO})
 
     def watch(self) -> None:
         """Do what the leader does with the ratings."""

@@ -30,9 +30,9 @@ from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.ratings.fit import rate_pool
-from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.statistics import ELO_SCALE, elo_of, expected_score
+from ringraft.training.ratings.sums import ResultSums
 from ringraft.training.ratings.verdict import Verdict, verdict
 from ringraft.training.stages.results import result_of
 
@@ -122,7 +122,7 @@ class Run:
         self.models: list[str] = []
         self.best: str | None = None
         self.earlier: tuple[tuple[int, str], ...] = ()
-        self.pool = Pool()
+        self.sums = ResultSums()
         self.facts: dict[str, Any] = {}
         """Further fields of the planners' ``Standing``."""
         self.games = self.rating_games = 0
@@ -188,7 +188,7 @@ class Run:
         if "origin" in item:
             finished["origin"] = dict(zip(("generation", "purpose"), item["origin"], strict=True))
         if result := result_of(finished, self.games):
-            self.pool.add([result])
+            self.sums.add([result])
         return counts
 
     def _train(self, parent: str | None) -> str:
@@ -231,7 +231,7 @@ def simulate(case: Case, seed: int) -> Outcome:
     for generation in run.generations():
         is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0
         if generation == case.generations or (is_due and first_yes is None):
-            ratings = rate_pool(run.pool, {ANCHOR: ANCHOR_ELO})
+            ratings = rate_sums(run.sums, {ANCHOR: ANCHOR_ELO})
             shown: Verdict = verdict(ratings, run.models[:generation], run.best)
             first_yes = first_yes or (generation if shown.state == "gaining" else None)
             was_uneven |= ratings.uneven_score is not None

@@ -37,8 +37,8 @@ from ringraft.training.controller.run import decide
 from ringraft.training.controller.strength import strength_in
 from ringraft.training.history.lines import Line, Verdicts, verdict_of
 from ringraft.training.history.loops import settings_of
-from ringraft.training.ratings.fit import Fitted, rate_pool
-from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.fit import Fitted, rate_sums
+from ringraft.training.ratings.sums import ResultSums
 from ringraft.training.stages.results import result_of
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"
@@ -64,7 +64,7 @@ class Leader:
         """Start an endless loop with the settings of an example's game.yaml."""
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.now_ms = 0
-        self._pool = Pool()
+        self._sums = ResultSums()
         self._fits: dict[bytes, Fitted] = {}
         self._watch = Watch(NOTIFY.clear_s)
         self._of_ratings: list[Problem] = []
@@ -82,7 +82,7 @@ class Leader:
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         other = copy.copy(self)
         other.machine = StateMachine.restore(list(self.machine.snapshot()), strict=True)
-        other._pool, other._watch = copy.deepcopy((self._pool, self._watch))
+        other._sums, other._watch = copy.deepcopy((self._sums, self._watch))
         other._fits = dict(self._fits)
         return other
 
@@ -130,7 +130,7 @@ class Leader:
     def rate(self, item: Mapping[str, Any] | None) -> None:
         """Add the result of a match that has just been completed."""
         if item is not None and (result := result_of(item, self.wall_ms)) is not None:
-            self._pool.add([result])
+            self._sums.add([result])
 
     def control(self) -> None:
         has_moved = True
@@ -145,7 +145,7 @@ class Leader:
 
     def read_ratings(self) -> None:
         tables, key = self.tables, self.loop.key
-        ratings = rate_pool(self._pool, cache=self._fits)
+        ratings = rate_sums(self._sums, cache=self._fits)
         if not ratings.rows:
             return
         numbers = {tables.generations[key, number].model.hex(): number for number in generations.numbers(tables, key)}

@@ -71,9 +71,9 @@ def _config_of(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord,
         config |= unpacked_map(loop.order.opening).get(order.work_type, {})
     if loop is not None and order.is_loop_play:
         config = lag.with_player(tables, loop, config)
-    pool = tables.leagues.get(order.loop)
-    if pool is not None and order.work_type in pool.league.work_types:
-        return league.with_opponent(tables, key_of(order), pool.league, config, tally.minted)
+    recorded = tables.leagues.get(order.loop)
+    if recorded is not None and order.work_type in recorded.league.work_types:
+        return league.with_opponent(tables, key_of(order), recorded.league, config, tally.minted)
     return config
 
 

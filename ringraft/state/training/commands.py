@@ -495,7 +495,7 @@ class NoteStrength(Op):
 
 @command("set_league", since=10)
 class SetLeague(Op):
-    """Replace a loop's pool of opponents. With None, its items get no opponent. Result: ``{}``."""
+    """Replace a loop's league. With None, its items get no opponent. Result: ``{}``."""
 
     loop_id: str
     revision: int

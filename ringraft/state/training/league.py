@@ -1,4 +1,4 @@
-"""Draws the opponents of a loop's items from its pool, and sums the loop's matches against each opponent.
+"""Draws the opponents of a loop's items from its league, and sums the loop's matches against each opponent.
 
 ``training/controller/league.py`` explains the league as a whole.
 """
@@ -28,7 +28,7 @@ POINT: Final = lcm(*SHARERS)
 RECENT_GAMES: Final = 32
 """A member's score is that of the newest generations which together have played it this often."""
 RIVALRIES_MAX: Final = 96
-"""The opponents whose scores a loop keeps: twice the largest pool."""
+"""The opponents whose scores a loop keeps: twice the largest league."""
 GAMES_MAX: Final = 1_000_000
 """A result with more games is ignored."""
 _SPREAD: Final = 1 << 32
@@ -59,7 +59,7 @@ def with_opponent(
 
 
 def _is_abandoned(tables: TrainingTables, key: str, member: LeagueMember) -> bool:
-    """A claim may come between a rollback and the controller's next pool."""
+    """A claim may come between a rollback and the controller's next league."""
     is_own = member.kind is MemberKind.EARLIER and member.run == key
     return is_own and generations.is_abandoned(tables, key, member.generation)
 

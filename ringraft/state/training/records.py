@@ -384,7 +384,7 @@ class LeagueMember:
 
 @record
 class League:
-    """A loop's pool of opponents, as the controller has chosen it."""
+    """A loop's league, as the controller has chosen it."""
 
     work_types: tuple[str, ...]
     """The items of these types get an opponent."""
@@ -426,7 +426,7 @@ class MemberFault:
 
 @stored("league", key=lambda one: one.loop_id, since=10)
 class LeagueRecord(Stored):
-    """The pool of a loop whose items get an opponent, and its recent scores. ``training.league`` reads it."""
+    """The league of a loop whose items get an opponent, and its recent scores. ``training.league`` reads it."""
 
     loop_id: str
     league: League

@@ -1,10 +1,10 @@
-"""The league: the pool from which a loop's items get their ``{opponent}``. This module chooses and weights its members.
+"""The league: the agents from which a loop's items get their ``{opponent}``. This module chooses and weights them.
 
-The pool has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
+The league has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
 settings name (``api/training/league.py`` resolves those). The weights follow the newest matches against each member,
 and not the ratings, which hide circles. This is prioritized fictitious self-play.
 
-1. ``update`` sends the pool to the state, and ``state/training/decide/league.py`` records it.
+1. ``update`` sends the league to the state, and ``state/training/decide/league.py`` records it.
 2. ``state/training/league.py`` draws each item's opponent: at the claim in an endless loop, else through
    ``with_opponents``. That chooses from results which the step has waited for, so the seed still decides the games.
 3. ``planners/judging.py`` gives rating games to the ``match_opponents``, and the decider sums their results.
@@ -40,7 +40,7 @@ from ringraft.training.planners.rounds.progress import Progress
 from ringraft.training.planners.steps import Step
 
 WEIGHT: Final = 1_000_000
-"""The sum of a pool's weights, but for rounding."""
+"""The sum of a league's weights, but for rounding."""
 HALVING_SCORE: Final = 0.05
 """A member's weight halves with this much more score against it. With twice as much, circles last longer."""
 FIXED_KINDS: Final = (MemberKind.AGENT, MemberKind.MODEL)
@@ -60,7 +60,7 @@ def priority(kind: MemberKind, score: float) -> float:
 
 
 def update(tables: Tables, loop: LoopRecord) -> SetLeague | None:
-    """Return the command that records the loop's pool, if that has changed."""
+    """Return the command that records the loop's league, if that has changed."""
     known = tables.leagues.get(loop.loop_id)
     league = choose(tables, loop)
     if league == (None if known is None else known.league):
@@ -69,14 +69,14 @@ def update(tables: Tables, loop: LoopRecord) -> SetLeague | None:
 
 
 def first_league(tables: Tables, op: StartLoop) -> League | None:
-    """Return the pool of an endless loop that is about to start. Its first claims come before the controller."""
+    """Return the league of an endless loop that is about to start. Its first claims come before the controller."""
     play = op.order.play
     loop = LoopRecord(op.loop_id, play.class_key, play.experiment, op.settings, 0, 0, order=op.order, has_opening=True)
     return choose(tables, loop)
 
 
 def current_league(tables: Tables, loop: LoopRecord) -> League | None:
-    """Return the pool that the loop's next item would get. The recorded one is not updated during a pause."""
+    """Return the league that the loop's next item would get. The recorded one is not updated during a pause."""
     if loop.has_ended:
         return None
     progress, step = _progress_of(tables, loop), tables.items.get(loop.step)
@@ -88,7 +88,7 @@ def current_league(tables: Tables, loop: LoopRecord) -> League | None:
 
 
 def choose(tables: Tables, loop: LoopRecord, progress: Progress | None = None) -> League | None:
-    """Return the loop's pool, or None if its items get no opponent.
+    """Return the loop's league, or None if its items get no opponent.
 
     ``progress`` has ``best`` and ``history`` of a loop with an end, if they are newer than its record's.
     """

@@ -28,8 +28,8 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)
-        elif (pool := league.update(tables, loop)) is not None:
-            commands.append(pool)
+        elif (set_league := league.update(tables, loop)) is not None:
+            commands.append(set_league)
     for step in steps.choose_steps(tables, key, now_wall_ms):
         if loops.loop_id_of(tables, step) not in troubled_loops:
             commands.append(steps.take_step(tables, step))

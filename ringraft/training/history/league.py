@@ -1,4 +1,4 @@
-"""A loop's pool of opponents with its recent scores, as the controller reads them and as the API shows them."""
+"""A loop's league with its recent scores, as the controller reads them and as the API shows them."""
 
 from __future__ import annotations
 

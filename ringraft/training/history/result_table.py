@@ -25,8 +25,8 @@ from ringraft.archive.store import backfill, parse_cursor
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
 from ringraft.state.training.result_exclusions import ResultFilter
-from ringraft.training.ratings.pool import Summed
 from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
+from ringraft.training.ratings.sums import Summed
 from ringraft.training.stages.results import results_of
 
 SCHEMA: Final = """

@@ -18,8 +18,8 @@ from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
 from ringraft.training.history.workers import RecentResults
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
-from ringraft.training.ratings.pool import Pool
 from ringraft.training.ratings.results import GameResult, model_of
+from ringraft.training.ratings.sums import ResultSums
 
 if TYPE_CHECKING:
     from ringraft.training.ratings.fit import Fitted
@@ -51,9 +51,9 @@ class _Rated:
     anchors: Mapping[str, float] = field(default_factory=dict)
     set_aside: Mapping[str, int] = field(default_factory=dict)
     excluded: Sequence[ResultSelection] = ()
-    pool: Pool = field(default_factory=Pool)
+    sums: ResultSums = field(default_factory=ResultSums)
     last_row: int = 0
-    """The rowid of the last result in the pool."""
+    """The rowid of the last result in the sums."""
     batches: dict[bytes, Fitted] = field(default_factory=dict)
     ratings: Ratings = field(default_factory=Ratings)
 
@@ -229,11 +229,11 @@ class Results:
             log.info("computing ratings failed action=elo_not_computed config=%s fault=%r", config, task.exception())
 
     async def _compute(self, config: str) -> Ratings:
-        """Add the new results to the variant's pool, and rate it. Start over if earlier ones count differently."""
+        """Add the new results to the variant's sums, and rate them. Start over if earlier ones count differently."""
         async with self._lock:
             began_s = time.monotonic()
             version = await self._archive.read(partial(result_table.version, config=config))
-            # A partly updated pool is invalid, so it returns to the cache only when it is complete.
+            # Partly updated sums are invalid, so they return to the cache only when they are complete.
             known, set_aside, excluded = self._known.pop(config, None), self._set_aside(), self._excluded(config)
             inputs = (version[1], set_aside, excluded)
             if known is None or (known.version[1], known.set_aside, known.excluded) != inputs:
@@ -242,7 +242,7 @@ class Results:
             newest = await self._archive.read(result_table.last_row)
             read = partial(result_table.summed, config=config, set_aside=set_aside, excluded=ResultFilter(excluded))
             for rows in _parts(known.last_row, newest):
-                await self._on_thread(partial(known.pool.add_sums, await self._archive.read(partial(read, rows=rows))))
+                await self._on_thread(partial(known.sums.add_sums, await self._archive.read(partial(read, rows=rows))))
             known.last_row = newest
             known.ratings = await self._on_thread(partial(_rate, known))
             if len(self._known) >= CACHED_CONFIGS_MAX:
@@ -263,6 +263,6 @@ def _parts(after: int, last: int) -> Iterator[range]:
 
 def _rate(known: _Rated) -> Ratings:
     # Imported here, so that a node that rates nothing does not load NumPy.
-    from ringraft.training.ratings.fit import rate_pool
+    from ringraft.training.ratings.fit import rate_sums
 
-    return rate_pool(known.pool, known.anchors, known.batches)
+    return rate_sums(known.sums, known.anchors, known.batches)

@@ -25,9 +25,9 @@ from numpy.typing import NDArray
 from ringraft.training.ratings.elimination import Floats, Indexes
 from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Match, Rating, Ratings
 from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by, void_shift
-from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, between_two, is_uneven
+from ringraft.training.ratings.sums import Contest, ResultSums
 
 UNKNOWNS_MAX: Final = 2000
 """The most agents in one batch, whose matrices take 32 MB. Later ones are fitted with the earlier ones fixed."""
@@ -49,21 +49,23 @@ class Fitted(NamedTuple):
 
 def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) -> Ratings:
     """Rate the results of one variant."""
-    return rate_pool(Pool(results), anchors)
+    return rate_sums(ResultSums(results), anchors)
 
 
-def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[bytes, Fitted] | None = None) -> Ratings:
+def rate_sums(
+    sums: ResultSums, anchors: Mapping[str, float] = ANCHORS, cache: dict[bytes, Fitted] | None = None
+) -> Ratings:
     """``cache`` has the batches of the last fit by the hash of their inputs, and is left with those of this one."""
-    first_seen = pool.first_seen()
+    first_seen = sums.first_seen()
     agents = sorted(first_seen, key=lambda agent: agent not in anchors)
     uneven_score = None
-    if pool.config and is_uneven(pool.against_itself, pool.players):
-        uneven_score = between_two(pool.against_itself.score_among(pool.players), pool.players)
+    if sums.config and is_uneven(sums.against_itself, sums.players):
+        uneven_score = between_two(sums.against_itself.score_among(sums.players), sums.players)
     if not agents:
         return Ratings(uneven_score=uneven_score)
     cache = {} if cache is None else cache
     scale = _Scale(agents, anchors, cache)
-    contests = _Table.of(list(pool.contests()), scale.place)
+    contests = _Table.of(list(sums.contests()), scale.place)
     scale.fit(contests.rows(~contests.is_gate), is_measured=True)
     linked = scale.group.copy()
     void_elo = {agent: elo for agent, elo in zip(agents, scale.void_elo.tolist(), strict=True) if elo}
@@ -79,8 +81,8 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     columns = (each.tolist() for each in (elos, errors, is_provisional, is_anchored))
     rows = [
         Rating(
-            pool.config, agent, round(elo, SHOWN_DIGITS), round(error, SHOWN_DIGITS),
-            sum(pool.counts(agent)), *pool.counts(agent), agent in anchors, provisional, anchored,
+            sums.config, agent, round(elo, SHOWN_DIGITS), round(error, SHOWN_DIGITS),
+            sum(sums.counts(agent)), *sums.counts(agent), agent in anchors, provisional, anchored,
         )
         for agent, elo, error, provisional, anchored in zip(agents, *columns, strict=True)
     ]  # fmt: skip
@@ -94,7 +96,7 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[by
     def matches_of(agent: str) -> list[Match]:
         return contests.matches_of(scale.place[agent], agents)
 
-    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score, pool.copy_pairings())
+    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score, sums.copy_pairings())
 
 
 class _Table(NamedTuple):

@@ -16,7 +16,7 @@ from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
 from ringraft.training.history import results as results_module
 from ringraft.training.history.results import Results
-from ringraft.training.ratings.fit import rate_pool
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
 from tests.waiting import HANG_S, until
@@ -284,7 +284,7 @@ async def test_ratings_are_cached_even_if_the_request_timed_out(
         computed += 1
         begun.set()
         assert release.wait(HANG_S)
-        return rate_pool(known.pool, known.anchors)
+        return rate_sums(known.sums, known.anchors)
 
     monkeypatch.setattr(results_module, "_rate", slow)
     async with ApiClient(cluster.nodes["n1"]) as api:

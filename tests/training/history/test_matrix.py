@@ -8,8 +8,8 @@ import pytest
 from ringraft.training.history.lines import Line
 from ringraft.training.history.matrix import AGENTS_MAX, matrix_of
 from ringraft.training.ratings.elo import Rating, Ratings
-from ringraft.training.ratings.pool import Pool
 from ringraft.training.ratings.results import GameResult
+from ringraft.training.ratings.sums import ResultSums
 
 KEYS = map(str, count())
 
@@ -24,12 +24,12 @@ def result(players, *agents, **played):
 
 
 def matrix(generations, results, size=10, run_of=lambda model: None):
-    pool = Pool(results)
+    sums = ResultSums(results)
     numbers = {model(number): number for number in range(1, generations + 1)}
-    rated = {name: Rating(pool.config, name, 0, 0, 0, 0, 0, 0, False) for name in numbers}
-    line = Line(numbers, [], None, Ratings(pairings=pool.copy_pairings()), None, rated)
-    pool.add(results)  # Later results must not reach the copy.
-    return matrix_of(f"{pool.config}:name", line, range(1, 10_000), size, run_of)
+    rated = {name: Rating(sums.config, name, 0, 0, 0, 0, 0, 0, False) for name in numbers}
+    line = Line(numbers, [], None, Ratings(pairings=sums.copy_pairings()), None, rated)
+    sums.add(results)  # Later results must not reach the copy.
+    return matrix_of(f"{sums.config}:name", line, range(1, 10_000), size, run_of)
 
 
 def cells(generations, *results):

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.training.ratings import elimination, fit
-from ringraft.training.ratings.fit import rate, rate_pool
-from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.fit import rate, rate_sums
+from ringraft.training.ratings.sums import ResultSums
 from tests.breadth import by_tier
 from tests.training.ratings.simulated import chain, gated_run, match, played, ranking
 
@@ -190,14 +190,14 @@ def test_more_agents_than_one_fit_takes_are_rated_in_parts(monkeypatch):
 def test_new_results_fit_only_their_batches_again_and_give_the_ratings_of_a_fresh_fit(monkeypatch):
     monkeypatch.setattr(fit, "UNKNOWNS_MAX", 8)
     known, _, bests = gated_run(random.Random(4), [30] * 60)
-    pool, cache = Pool(known), {}
-    rate_pool(pool, cache=cache)
+    sums, cache = ResultSums(known), {}
+    rate_sums(sums, cache=cache)
     changed = []
     for new in (match("new", bests[-1], 9, 5, 2), match("g0", "random", 3, 9), match("newer", "new", 5, 9, gate=True)):
         before = dict(cache)
         known.append(new)
-        pool.add([new])
-        found, fresh = rate_pool(pool, cache=cache), rate_pool(Pool(known), cache=(kept := {}))
+        sums.add([new])
+        found, fresh = rate_sums(sums, cache=cache), rate_sums(ResultSums(known), cache=(kept := {}))
         assert found.rows == fresh.rows and found.difference("new", "g0") == fresh.difference("new", "g0")
         assert cache.keys() == kept.keys()
         changed.append(sum(one is not before.get(key) for key, one in cache.items()))

@@ -9,10 +9,10 @@ import pytest
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
-from ringraft.training.ratings.fit import rate, rate_pool
-from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.fit import rate, rate_sums
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, _log_likelihood, is_uneven
+from ringraft.training.ratings.sums import ResultSums
 from ringraft.training.stages.results import result_of
 
 
@@ -47,11 +47,11 @@ def test_the_archive_and_other_voters_get_the_shares_and_the_void_games():
     assert [GameResult.of_body(result.body()) for result in results] == results
     connection = table_of(results)
     assert [result_table.find(connection, result.key) for result in results] == results
-    stored = Pool()
+    stored = ResultSums()
     stored.add_sums(result_table.summed(connection, "toy_4p", range(1, 6), {}, ResultFilter(())))
-    assert list(stored.contests()) == list(Pool(results).contests())
+    assert list(stored.contests()) == list(ResultSums(results).contests())
     assert stored.against_itself == Tally(1, 1, 1, shared=(1,), void=1)
-    assert [row.model for row in rate_pool(stored).rows] == ["a", "random"]
+    assert [row.model for row in rate_sums(stored).rows] == ["a", "random"]
     assert result_table.void_by_worker(connection, "toy_4p") == [("w2", 8, 8), ("w1", 2, 16)]
 
 

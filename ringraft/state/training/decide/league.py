@@ -1,4 +1,4 @@
-"""Records a loop's pool of opponents, the results of its rating games, and the failures against its members."""
+"""Records a loop's league, the results of its rating games, and the failures against its members."""
 
 from __future__ import annotations
 
@@ -74,12 +74,12 @@ def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result
     return replace(record, rivalries=rivalries)
 
 
-def _rivals_of(tables: TrainingTables, key: str, pool: League, opponent: str) -> list[str]:
+def _rivals_of(tables: TrainingTables, key: str, chosen: League, opponent: str) -> list[str]:
     """Return the names under which a match counts. A followed run may have replaced its model since the match began."""
-    if names := [league.rival_name(member) for member in pool.members if member.agent == opponent]:
+    if names := [league.rival_name(member) for member in chosen.members if member.agent == opponent]:
         return list(dict.fromkeys(names))
     model = sha256_of(opponent) or b""
     if generations.number_of(tables, key, model):
         return [opponent]
-    runs = (member.run for member in pool.members if member.kind is MemberKind.RUN)
+    runs = (member.run for member in chosen.members if member.kind is MemberKind.RUN)
     return [run for run in runs if generations.number_of(tables, run, model)] or [opponent]

@@ -253,9 +253,9 @@ class LoopChanges:
                     self.records["worker_fault", key] = None
 
     def forget_member_failures(self) -> None:
-        pool = self._league_record()
-        if pool is not None and pool.faults:
-            self.records["league", pool.loop_id] = replace(pool, faults=())
+        recorded = self._league_record()
+        if recorded is not None and recorded.faults:
+            self.records["league", recorded.loop_id] = replace(recorded, faults=())
 
     def _league_record(self) -> LeagueRecord | None:
         name = self.record.loop_id

@@ -121,9 +121,9 @@ class LoopFollower(LoopChanges):
 
     def _count_end(self, item: Item, result: dict[str, Any]) -> None:
         assert item.end is not None
-        purpose, pool = loops.purpose_of(item), self._league_record()
-        if pool is not None and pool.faults and item.state is COMPLETED:
-            self.records["league", pool.loop_id] = league.with_completion(pool, item)
+        purpose, recorded = loops.purpose_of(item), self._league_record()
+        if recorded is not None and recorded.faults and item.state is COMPLETED:
+            self.records["league", recorded.loop_id] = league.with_completion(recorded, item)
         if purpose is Purpose.STEP:
             if not self.record.is_endless and loops.is_step(self._tables, item):
                 self._step_ended(item, result)
@@ -137,9 +137,9 @@ class LoopFollower(LoopChanges):
                 self.record = replace(self.record, failed_starts=failed_starts)
                 if purpose is Purpose.TRAIN:
                     self.record = replace(self.record, avoided=failed_starts.node_id)
-        elif pool is not None and has_failed_against_member(self._tables, item):
+        elif recorded is not None and has_failed_against_member(self._tables, item):
             failure = self._one_more(None, purpose, item, (item.error or "")[:MEMBER_ERROR_CHARS_MAX])
-            self.records["league", pool.loop_id] = league.with_failure(pool, item, failure)
+            self.records["league", recorded.loop_id] = league.with_failure(recorded, item, failure)
             if purpose is Purpose.TRAIN:
                 self.record = replace(self.record, avoided=failure.node_id)
         elif purpose is Purpose.PLAY:
@@ -150,8 +150,8 @@ class LoopFollower(LoopChanges):
             self._rated(item, result)
 
     def _rated(self, match: Item, result: dict[str, Any]) -> None:
-        if (pool := self._league_record()) is not None:
-            self.records["league", pool.loop_id] = league.with_match(self._tables, pool, match, result)
+        if (recorded := self._league_record()) is not None:
+            self.records["league", recorded.loop_id] = league.with_match(self._tables, recorded, match, result)
 
     def _step_ended(self, step: Item, result: dict[str, Any]) -> None:
         assert step.end is not None

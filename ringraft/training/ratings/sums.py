@@ -67,7 +67,7 @@ class Contest(NamedTuple):
     """The share of the games that had no result."""
 
 
-class Pool:
+class ResultSums:
     """The rated results of one variant."""
 
     def __init__(self, results: Iterable[GameResult] = ()) -> None:
