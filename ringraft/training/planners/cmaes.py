@@ -12,8 +12,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from msgspec import structs
-
 from ringraft.base.endings import ArgumentError
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Field, Integer, Number, Object
@@ -66,12 +64,12 @@ BODY: Final = Object(
 
 class Settings(ConfigPart):
     dimensions: int | None = None
-    mean: Sequence[float] | None = None
+    mean: Sequence[float] = ()
     population: int = 10
     generations: int = 10
     num_games: int = DEFAULT_GAMES["cmaes"]
     sigma: float = 1.0
-    seed: int | None = None
+    seed: int = 0
 
 
 class Progress(ConfigPart):
@@ -91,21 +89,21 @@ class Progress(ConfigPart):
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """The input of a CMA-ES search's step, with the initial weights and the seed that follow from it."""
+    """The input of a CMA-ES search's step. Its settings have their defaults filled in."""
 
     name: str
     settings: Settings
     progress: Progress
     game: Game
-    mean: tuple[float, ...]
-    seed: int
 
     @classmethod
     def of(cls, config: Mapping[str, Any], work_id: str = "") -> Search:
         """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
-        game, settings, progress = Game.of(config, catalog.TUNED_GAME), Settings.of(config), Progress.of(config)
+        game, progress = Game.of(config, catalog.TUNED_GAME), Progress.of(config)
+        name = str(progress.search or work_id)
+        settings = Settings.of({"seed": derived_seed(name, "cmaes"), **config})
         dimensions = settings.dimensions or len(game.description.tuning.features)
-        mean = tuple(map(float, settings.mean or (0.0,) * dimensions))
+        mean = settings.mean = tuple(map(float, settings.mean or (0.0,) * dimensions))
         if not mean:
             raise ArgumentError(f"the number of weights of {game.board_type} is unknown: give mean=[…] or dimensions=N")
         if len(mean) > DIMENSIONS_MAX:
@@ -114,9 +112,7 @@ class Search:
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
         if why := game.description.tuning.fault(game.params, mean):
             raise ArgumentError(why)
-        name = str(progress.search or work_id)
-        seed = derived_seed(name, "cmaes") if settings.seed is None else settings.seed
-        return cls(name, settings, progress, game, mean, seed)
+        return cls(name, settings, progress, game)
 
     @property
     def tuning(self) -> Tuning:
@@ -134,9 +130,10 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     candidates = progress.candidates or (state or {}).get("candidates")
     scores, failed = _scores(search, done)
     if failed and progress.tries < REPLAYS:
-        following = structs.replace(progress, tries=progress.tries + 1, scores=scores)
-        spawn = tuple(_item(search, generation, candidates, place, following.tries) for place in failed)
-        then = plan_item(f"{name}.{generation}.{following.tries}", name, following.stored_in(config))
+        progress.tries += 1
+        progress.scores = scores
+        spawn = tuple(_item(search, generation, candidates, place, progress.tries) for place in failed)
+        then = plan_item(f"{name}.{generation}.{progress.tries}", name, progress.stored_in(config))
         return Step(report(work_id, then["config"], {}, standing) | {"next": then["work_id"]}, spawn, then)
     if failed and len(failed) == len(scores):
         why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "no evaluation has finished")
@@ -163,7 +160,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         state = begin(search)
     candidates = ask(state, search, generation)
     following = Progress(name, generation + 1, state, place=_position(state), shown=_trimmed_history(history))
-    if len(candidates) * len(search.mean) <= IN_CONFIG_MAX:
+    if len(candidates) * len(search.settings.mean) <= IN_CONFIG_MAX:
         following.candidates = candidates
     else:
         following.optimiser = {**state, "candidates": candidates}
@@ -209,7 +206,7 @@ def _report(
         "generations": search.settings.generations,
         "population": search.settings.population,
         "best": None if best is None else {"score": best[0], "weights": best[3]},
-        **(place or {"mean_weights": list(search.mean), "sigma": None}),
+        **(place or {"mean_weights": list(search.settings.mean), "sigma": None}),
         "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
         "failed": failed,
     }
@@ -240,7 +237,7 @@ def _item(search: Search, generation: int, candidates: Any, place: int, tries: i
         "num_games": search.settings.num_games,
         "candidate": place,
         # All candidates of a generation use the same seed, so only their weights differ.
-        "seed": derived_seed(search.seed, generation, bits=search.tuning.seed_bits),
+        "seed": derived_seed(search.settings.seed, generation, bits=search.tuning.seed_bits),
         **dict.fromkeys(search.tuning.omitted),
     }
     return search.game.item(f"{search.name}.g{generation}.c{place}.{tries}", search.name, "cmaes", config)
@@ -254,10 +251,10 @@ def begin(search: Search) -> dict[str, Any]:
     import numpy as np
     from cmaes import CMA
 
-    most = search.tuning.weight_max
-    bounds = None if most is None else np.asarray([(-most, most)] * len(search.mean))
-    sigma, population = float(search.settings.sigma), search.settings.population
-    optimiser = CMA(np.asarray(search.mean), sigma, bounds=bounds, seed=0, population_size=population)
+    settings, most = search.settings, search.tuning.weight_max
+    bounds = None if most is None else np.asarray([(-most, most)] * len(settings.mean))
+    mean, sigma = np.asarray(settings.mean), float(settings.sigma)
+    optimiser = CMA(mean, sigma, bounds=bounds, seed=0, population_size=settings.population)
     state = _to_json(optimiser.__getstate__())
     # The library leaves this buffer uninitialised, so its bytes would differ between two runs of the step.
     return state | {"_funhist_values": [0.0] * len(state["_funhist_values"])}
@@ -266,7 +263,7 @@ def begin(search: Search) -> dict[str, Any]:
 def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[float]]:
     """Sample the candidates of ``generation``."""
     optimiser = _optimiser(state)
-    optimiser.reseed_rng(derived_seed(search.seed, "ask", generation))
+    optimiser.reseed_rng(derived_seed(search.settings.seed, "ask", generation))
     return [[float(value) for value in optimiser.ask()] for _ in range(search.settings.population)]
 
 

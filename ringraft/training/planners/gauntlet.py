@@ -144,7 +144,6 @@ class Gauntlet:
     standing: Standing
     opponents: tuple[str, ...]
     judge: Judge
-    games_per_round: int
     test: Sprt
 
     @classmethod
@@ -169,14 +168,13 @@ class Gauntlet:
         opponents = (candidate,) if own_gate.is_open else _opponents(settings, progress, game, standing.best)
         if candidate in opponents and not own_gate.is_open:
             raise ArgumentError(f"opponents: the candidate {candidate} cannot play against itself")
-        per_round = settings.games_per_round
-        check_step(len(opponents), min(per_round, own_gate.games), settings.games_per_item)
+        check_step(len(opponents), min(settings.games_per_round, own_gate.games), settings.games_per_item)
         simulations = game.description.option(config, "simulations", stage="match")
         name = str(progress.gauntlet or work_id)
         judge = Judge(name, game, standing, own_gate, settings.games_per_item, simulations, settings.rating_share)
-        if standing.program_seats and per_round < own_gate.games:
-            per_round = whole_rotations(per_round, game.players)
-        return cls(settings, progress, game, standing, opponents, judge, per_round, test)
+        if standing.program_seats and settings.games_per_round < own_gate.games:
+            settings.games_per_round = whole_rotations(settings.games_per_round, game.players)
+        return cls(settings, progress, game, standing, opponents, judge, test)
 
     @property
     def generations(self) -> dict[str, int]:
@@ -204,7 +202,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         if more is None or progress.checked:
             return _without_games(gauntlet, config, done, report)
     else:
-        more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, gauntlet.games_per_round)
+        more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, settings.games_per_round)
     if more is None:
         report["state"] = "done"
         if warning := gate.void_warning(judge.gate, matches):
@@ -221,29 +219,25 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
             part = f"o{index}" if settings.promote else f"test.o{index}"
             players = (settings.candidate, opponent)
             spawn += judge.match(part, players, games, _seed(gauntlet, index), more.avoided)
-    following = _next_config(gauntlet, config, ledger, games.stop)
-    then = plan_item(f"{judge.name}.{progress.round + 1}", judge.name, following)
+    progress.round += 1
+    progress.asked += more.games
+    then = plan_item(f"{judge.name}.{progress.round}", judge.name, _next_config(gauntlet, config, ledger))
     return Step(report | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
-def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking.Ledger, asked: int) -> dict[str, Any]:
+def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking.Ledger) -> dict[str, Any]:
     """Return the config of the step that waits for the next round."""
-    totals = ledger.totals.items()
+    progress, totals = gauntlet.progress, ledger.totals.items()
     fixed: dict[str, Any] = {"gate": not gauntlet.judge.gate.is_open, "opponents": list(gauntlet.opponents)}
     if gauntlet.generations:
         fixed["opponent_generations"] = gauntlet.generations
-    return Progress(
-        gauntlet=gauntlet.judge.name,
-        round=gauntlet.progress.round + 1,
-        asked=asked,
-        tallies={opponent: [total.wins, total.draws, total.losses] for opponent, total in totals},
-        repeats={opponent: [total.pairs, total.equal_pairs] for opponent, total in totals if total.pairs},
-        by_worker=ledger.stored(),
-        errors=gauntlet.progress.errors,
-        first_error=gauntlet.progress.first_error,
-        promoted=gauntlet.standing.best,
-        over=gauntlet.standing.best if gauntlet.settings.promote else None,
-    ).stored_in({**config, **fixed})
+    progress.gauntlet = gauntlet.judge.name
+    progress.tallies = {opponent: [total.wins, total.draws, total.losses] for opponent, total in totals}
+    progress.repeats = {opponent: [total.pairs, total.equal_pairs] for opponent, total in totals if total.pairs}
+    progress.by_worker = ledger.stored()
+    progress.promoted = gauntlet.standing.best
+    progress.over = gauntlet.standing.best if gauntlet.settings.promote else None
+    return progress.stored_in({**config, **fixed})
 
 
 def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished, report: dict[str, Any]) -> Step:

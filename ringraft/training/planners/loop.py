@@ -59,15 +59,14 @@ class Loop:
         _check(settings, game, games_per_item)
         test = MinScore(settings.threshold, game.players)
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
+        judge = Judge(progress.loop, game, standing, gate, games_per_item, settings.simulations, settings.rating_share)
         return cls(
             settings=settings,
             progress=progress,
             game=game,
             standing=standing,
             game_fields={key: config[key] for key in GAME_KEYS if key in config},
-            judge=Judge(
-                progress.loop, game, standing, gate, games_per_item, settings.simulations, settings.rating_share
-            ),
+            judge=judge,
             games_per_item=games_per_item,
             seed=derived_seed(progress.loop, "loop") if settings.seed is None else settings.seed,
         )

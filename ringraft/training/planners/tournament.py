@@ -76,7 +76,8 @@ class Settings(ConfigPart):
     agents: Sequence[str]
     format: str = "round_robin"
     cycles: int = 1
-    rounds: int | None = None
+    rounds: int = 0
+    simulations: int | None = None
     seed: int | None = None
 
 
@@ -104,14 +105,14 @@ class Tournament:
     progress: Progress
     game: Game
     standing: Standing
-    simulations: int | None
 
     @classmethod
     def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Tournament:
         """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
         game, settings, progress = Game.of(config, TOURNAMENT_GAME), Settings.of(config), Progress.of(config)
-        simulations = game.description.option(config, "simulations", stage="match")
-        tournament = cls(str(progress.tournament or work_id), settings, progress, game, standing, simulations)
+        settings.rounds = settings.rounds or swiss_rounds(len(settings.agents), game.players)
+        settings.simulations = game.description.option(config, "simulations", stage="match")
+        tournament = cls(str(progress.tournament or work_id), settings, progress, game, standing)
         try:
             check(settings.agents, game.players)
             most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
@@ -127,10 +128,6 @@ class Tournament:
         return self.settings.format == "swiss"
 
     @property
-    def rounds(self) -> int:
-        return self.settings.rounds or swiss_rounds(len(self.settings.agents), self.game.players)
-
-    @property
     def shares(self) -> int:
         """The number of units that make one point. Any number of tied winners can split a point into whole units."""
         return 12 if self.game.players <= FEW_PLAYERS else 840
@@ -140,7 +137,7 @@ class Tournament:
         """The total number of matches."""
         agents, players = len(self.settings.agents), self.game.players
         if self.is_swiss:
-            return self.rounds * (agents // players)
+            return self.settings.rounds * (agents // players)
         return self.settings.cycles * players * math.comb(agents, players)
 
 
@@ -150,32 +147,29 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     progress = tournament.progress
     schedule = _schedule(tournament)
     played, failed = _results(tournament, done, schedule)
-    given_up = list(progress.given_up)
     if progress.tries >= REPLAYS:
-        given_up += [match.number for match in failed]
+        progress.given_up = [*progress.given_up, *(match.number for match in failed)]
         failed = []
-    upcoming = failed or _next(tournament, schedule, played, set(given_up))
-    report = table(tournament, played, given_up)
+    upcoming = failed or _next(tournament, schedule, played)
+    report = table(tournament, played)
     if not upcoming and not played:
         why = next((done[work_id].fault("points in its result") for work_id in sorted(done)), "none was played")
         return Step(report | {"state": "failed", "why": f"no match finished: {why}"})
     if not upcoming:
         return Step(report | {"state": "done"})
-    following = Progress(
-        tournament=tournament.name,
-        step=progress.step + 1,
-        tries=progress.tries + 1 if failed else 0,
-        played=[[each.match.number, [round(point * tournament.shares) for point in each.points]] for each in played],
-        open=[match.number for match in upcoming],
-        given_up=given_up,
-        promoted=standing.best,
-    )
+    shares = tournament.shares
+    progress.tournament = tournament.name
+    progress.step += 1
+    progress.tries = progress.tries + 1 if failed else 0
+    progress.played = [[each.match.number, [round(point * shares) for point in each.points]] for each in played]
+    progress.open = [match.number for match in upcoming]
+    progress.promoted = standing.best
     if tournament.is_swiss:
         places = {agent: place for place, agent in enumerate(tournament.settings.agents)}
         schedule |= {match.number: match for match in upcoming}
-        following.pairs = [[m.number, m.round, *(places[agent] for agent in m.seats)] for m in schedule.values()]
-    spawn = tuple(_item(tournament, match, following.tries) for match in upcoming)
-    then = plan_item(f"{tournament.name}.{following.step}", tournament.name, following.stored_in(config))
+        progress.pairs = [[m.number, m.round, *(places[agent] for agent in m.seats)] for m in schedule.values()]
+    spawn = tuple(_item(tournament, match, progress.tries) for match in upcoming)
+    then = plan_item(f"{tournament.name}.{progress.step}", tournament.name, progress.stored_in(config))
     return Step(report | {"state": "running", "next": then["work_id"]}, spawn, then)
 
 
@@ -183,7 +177,7 @@ def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: St
     """Report the tournament's standings while its scheduled matches are unfinished."""
     tournament = Tournament.of(config, work_id, standing)
     played, _ = _results(tournament, done, _schedule(tournament))
-    return table(tournament, played, list(tournament.progress.given_up)) | {"state": "running"}
+    return table(tournament, played) | {"state": "running"}
 
 
 def _schedule(tournament: Tournament) -> dict[int, Match]:
@@ -197,16 +191,14 @@ def _schedule(tournament: Tournament) -> dict[int, Match]:
     }
 
 
-def _next(
-    tournament: Tournament, schedule: Mapping[int, Match], played: list[Played], given_up: set[int]
-) -> list[Match]:
+def _next(tournament: Tournament, schedule: Mapping[int, Match], played: list[Played]) -> list[Match]:
     """Return the next matches to play."""
     if tournament.is_swiss:
         rounds = 1 + max((match.round for match in schedule.values()), default=-1)
-        if rounds >= tournament.rounds:
+        if rounds >= tournament.settings.rounds:
             return []
         return swiss_round(tournament.settings.agents, played, rounds, len(schedule), tournament.game.players)
-    known = {each.match.number for each in played} | given_up
+    known = {each.match.number for each in played} | set(tournament.progress.given_up)
     return [match for match in schedule.values() if match.number not in known][:MATCHES_PER_STEP]
 
 
@@ -235,17 +227,17 @@ def _points(ended: FinishedItem | None, players: int) -> tuple[float, ...] | Non
 
 
 def _item(tournament: Tournament, match: Match, tries: int) -> dict[str, Any]:
-    name, seed = tournament.name, tournament.settings.seed
+    name, settings, seed = tournament.name, tournament.settings, tournament.settings.seed
     if tournament.game.description.pairs_openings and not tournament.is_swiss:
         # The matches in which one group takes turns in the seats share their opening.
-        cycle = match.number // (tournament.matches // tournament.settings.cycles)
+        cycle = match.number // (tournament.matches // settings.cycles)
         opening = derived_seed(name if seed is None else seed, cycle, *sorted(match.seats))
         seed = mixed_seed(opening, match.number)
-    config = {"seats": list(match.seats), "match": match.number, "simulations": tournament.simulations, "seed": seed}
+    config = {"seats": list(match.seats), "match": match.number, "simulations": settings.simulations, "seed": seed}
     return tournament.game.item(f"{name}.m{match.number}.{tries}", name, "tournament", config)
 
 
-def table(tournament: Tournament, played: list[Played], given_up: list[int]) -> dict[str, Any]:
+def table(tournament: Tournament, played: list[Played]) -> dict[str, Any]:
     """Return the standings and the progress."""
     return {
         "board_type": tournament.game.board_type,
@@ -253,7 +245,7 @@ def table(tournament: Tournament, played: list[Played], given_up: list[int]) -> 
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,
         "played": len(played),
-        "given_up": given_up,
+        "given_up": list(tournament.progress.given_up),
         "standings": [
             {
                 "rank": each.rank,

@@ -71,10 +71,8 @@ class Items:
         return _with_origin(items, self._number, Purpose.GATE)
 
     def make_rating_games(self, best: str, other_games: int) -> list[Item]:
-        earlier = self.progress.earlier or ()
-        items = self.loop.judge.rating_matches(
-            f"g{self._number}.", best, earlier, other_games, self.progress.generation, self.loop.seed
-        )
+        earlier, turn = self.progress.earlier or (), self.progress.generation
+        items = self.loop.judge.rating_matches(f"g{self._number}.", best, earlier, other_games, turn, self.loop.seed)
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_control_match(self, model: str, other_games: int) -> list[Item]:
