@@ -14,7 +14,7 @@ from ringraft.duties.weights import POINTS
 from ringraft.responses.scheduling import Priorities, Priority, Set
 from ringraft.state.commands import Op, SetCurriculum
 from ringraft.state.queue.decide.control import WEIGHTS_MAX
-from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT
+from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, weight_of
 from ringraft.state.training.decide.factor import CURRICULUM_MAX
 
 CURRICULUM = Object(
@@ -55,12 +55,11 @@ async def priorities(call: Call) -> Priorities:
     for (of, name), record in sorted(tables.factors.items()):
         if of == "config":
             points = dict(record.points)
-            given = tables.weights.get(("config", name))
             rows.append(
                 {
                     "config": name,
-                    "weight": record.weight if given is None else given.weight,
-                    "is_overridden": given is not None,
+                    "weight": weight_of(tables, of, name),
+                    "is_overridden": (of, name) in tables.weights,
                     "points": points,
                     "total": sum(points.values()),
                 }

@@ -381,17 +381,18 @@ def account_of(tables: QueueTables, submitter: str) -> SubmitterRecord:
     return tables.submitters.get(submitter) or SubmitterRecord(submitter, tables.clock, tables.clock)
 
 
+def weight_of(tables: QueueTables, kind: str, name: str) -> int:
+    """Return the weight of a work type (``type``) or a variant (``config``). An operator's overrides a computed one."""
+    record = tables.weights.get((kind, name)) or tables.factors.get((kind, name))
+    return WEIGHT_DEFAULT if record is None else record.weight
+
+
 def cost_of(tables: QueueTables, key: ClassKey) -> int:
     """The virtual time that one grant costs a (work type, variant, submitter): its items' length over its weight."""
-    weights, factors = tables.weights, tables.factors
-    if not weights and not factors and not tables.lengths:
+    if not tables.weights and not tables.factors and not tables.lengths:
         return TURN
-    # An operator's weight overrides a computed one.
-    of_type = weights.get(("type", key.work_type)) or factors.get(("type", key.work_type))
-    of_config = weights.get(("config", key.variant)) or factors.get(("config", key.variant))
-    type_weight = WEIGHT_DEFAULT if of_type is None else of_type.weight
-    config_weight = WEIGHT_DEFAULT if of_config is None else of_config.weight
-    cost = TURN * WEIGHT_DEFAULT * WEIGHT_DEFAULT // (type_weight * config_weight)
+    weight = weight_of(tables, "type", key.work_type) * weight_of(tables, "config", key.variant)
+    cost = TURN * WEIGHT_DEFAULT * WEIGHT_DEFAULT // weight
     known = tables.lengths.get((key.work_type, key.variant))
     return cost if known is None else max(1, cost * known.length // USUAL_LENGTH)
 
