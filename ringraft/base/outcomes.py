@@ -1,9 +1,12 @@
-"""Words the outcomes of loops and matches, for the command line and for notifications."""
+"""Words the outcomes of loops and matches, for the API, the command line and notifications."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+
+ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
+"""A loop's ``step`` is the one that runs next. The other steps wait for games."""
 
 
 def format_dollars(dollars: float) -> str:
@@ -16,6 +19,28 @@ def cost_text(cost: Mapping[str, Any]) -> str:
     unpriced = cost["unpriced_share"]
     without = f", without the {max(unpriced, 0.01):.0%} of its run time on machines that have no price"
     return format_dollars(cost["dollars"]) + (without if unpriced else "")
+
+
+def outcome_of(entry: Mapping[str, Any]) -> str:
+    """Return what became of the model of an entry in a loop's history."""
+    if entry.get("is_abandoned"):
+        return "abandoned"
+    if entry.get("promoted"):
+        return "promoted"
+    if entry.get("model") == entry.get("against"):
+        return "same as the best"
+    if entry.get("is_undecided"):
+        return "undecided"
+    return "overtaken" if entry.get("is_overtaken") else "rejected"
+
+
+def activity_of(report: Mapping[str, Any]) -> str:
+    """Return what an unfinished loop is doing."""
+    if activity := ACTIVITY_BEFORE_STEP.get(str(report.get("step"))):
+        return activity
+    if report.get("games_from"):
+        return "waiting for games"
+    return "training" if report.get("trainer_plays") else "self-play"
 
 
 def answer_text(verdict: Mapping[str, Any]) -> str:

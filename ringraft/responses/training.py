@@ -494,6 +494,7 @@ class LoopFigures(Report, Outcome, total=False):
     generations: int | None
     first_generation: int
     step: str
+    activity: Literal["self-play", "waiting for games", "training", "gate", "final match"]
     files: int
     campaigns: list[str]
     is_held_back: bool
@@ -507,7 +508,8 @@ class LoopFigures(Report, Outcome, total=False):
 class LoopReport(LoopFigures):
     state: str
     history: NotRequired[list[Json]]
-    """One entry for each judged generation."""
+    """One entry for each judged generation. Its ``outcome`` is promoted, rejected, undecided, overtaken, abandoned or
+    same as the best."""
     items: NotRequired[dict[str, int]]
 
 

@@ -556,8 +556,8 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
 async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, cluster):
     gain = cluster.get("n1", "/training/progress?config=hex5_2p").ok()["verdict"]["gain"]
     entry = {"generation": 0, "number": 2, "model": "a", "against": "a", "promoted": False, "score": None, "games": 4}
-    history = [entry, entry | {"generation": 1, "against": "b", "is_overtaken": True}]
-    history += [entry | {"generation": 2, "promoted": True, "is_abandoned": True}]
+    outcomes = ("same as the best", "overtaken", "abandoned")
+    history = [entry | {"generation": index, "outcome": outcome} for index, outcome in enumerate(outcomes)]
     report = {
         "id": "l", "state": "done", "board_type": "hex5", "num_players": 2, "config": "hex5_2p", "history": history,
         "generation": 1, "generations": 1, "first_generation": 2, "games": 4, "busy_s": {"selfplay": 14},

@@ -49,7 +49,7 @@ from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.history.experiments import params_of
-from ringraft.training.history.loops import always_listed, best_of, config_of, first_fields, loop_view, settings_of
+from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
 from ringraft.training.history.stalls import why_waits_for_training
 from ringraft.training.planners import loop
@@ -273,7 +273,7 @@ class Loops(plans.Plans):
         return await super().status(call) if record is None else self._view(call, record)
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
-        return {**first_fields(item["config"]), **await super()._report(call, name, item)}
+        return dict(complete_report(item["config"], await super()._report(call, name, item)))
 
     async def _row(self, call: Call, first: Step) -> PlanRow:
         record = call.node.replica.machine.tables.loops.get(first["work_id"].lower())

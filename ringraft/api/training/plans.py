@@ -27,6 +27,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
+from ringraft.client.plans import ENDED
 from ringraft.games.arguments import NEEDS
 from ringraft.games.description import OPTIONS, Description
 from ringraft.responses.parts import Json, Page
@@ -60,12 +61,10 @@ from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Reporter
 
 ID_DIGITS = 12
+"""Hex digits in a plan's id (48 bits), which is derived from the caller and the idempotency key."""
 PREFIX_DIGITS_MIN = 3
 """A shorter start of an id is likely a slip, and could cancel the wrong plan."""
 IDS_SHOWN = 5
-"""Hex digits in a plan's id (48 bits), which is derived from the caller and the idempotency key."""
-ENDED = ("done", "failed", "cancelled")
-"""The final states of a plan."""
 LIST_DEFAULT, LIST_MAX = 50, 200
 """The default and maximum number of plans in a page. Each plan costs a few reads of the archive."""
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})

@@ -201,7 +201,7 @@ class LoopRun:
             f"; the last candidate scored {history[-1]['score']:.0%}" if history and history[-1]["score"] else ""
         )
         generation = min(status.get("generation", 0) + 1, self.plan.generations)
-        at = f"generation {generation}: {ACTIVITY_BEFORE_STEP.get(status.get('step', ''), 'starting')}"
+        at = f"generation {generation}: {status.get('activity', status['state'])}"
         return f"{at}{last_score}; items: {counts or '-'}"
 
     async def _inject_failures(self, status: Mapping[str, Any]) -> None:
@@ -230,13 +230,6 @@ class LoopRun:
 
 
 KINDS = ("selfplay", "training", "evaluation")
-ACTIVITY_BEFORE_STEP = {
-    "train": "playing",
-    "judge": "training and self-play",
-    "promote": "evaluating",
-    "end": "the final match",
-}
-"""The activity to display for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 
 
 async def play_loop(

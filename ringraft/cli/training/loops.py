@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import cost_text, even_note, record_text, use_text, verdict_text
+from ringraft.base.outcomes import activity_of, cost_text, even_note, outcome_of, record_text, use_text, verdict_text
 from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
@@ -45,24 +45,16 @@ if TYPE_CHECKING:
 EXAMPLE_RUN = "hex8:big"
 PROMOTED = {"promoted": True, "rejected": False}
 """The outcomes that the table shows as yes and no."""
-ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "gate"}
-"""The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 CHANGES_SHOWN = 5
 STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
-    "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at", "endless", "files",
-    "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models", "run_changes",
-    "threshold", "trainer_plays", "unpriced_share", "verdict",
+    "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
+    "endless", "files", "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models",
+    "run_changes", "threshold", "trainer_plays", "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
-
-
-def _newest(report: Report) -> int:
-    """The generation of the newest judged model, as ids and the dashboard count. A loop may continue another."""
-    before = 0 if report.get("endless") else report.get("first_generation", 1) - 1
-    return int(before + report.get("generation", 0))
 
 
 def _run_of(report: Report) -> str | None:
@@ -81,8 +73,9 @@ def _number(entry: Report) -> int:
 
 
 def _finished(report: Report) -> int:
-    """The number of generations that this loop has judged."""
-    return int(_newest(report) - report.get("first_generation", 1) + 1)
+    """Return how many generations this loop has judged. An endless loop's ``generation`` counts earlier loops' too."""
+    earlier = report.get("first_generation", 1) - 1 if report.get("endless") else 0
+    return int(report.get("generation", 0) - earlier)
 
 
 def _generations(report: Report, between: str = "/") -> str:
@@ -90,25 +83,11 @@ def _generations(report: Report, between: str = "/") -> str:
 
 
 def _advance(report: Report) -> tuple[int, int | None, str]:
-    activity = ACTIVITIES.get(report.get("step", "play"))
-    if activity == "self-play" and report.get("games_from"):
-        activity = f"waiting for games of {report['games_from']}"
-    elif activity == "self-play" and report.get("trainer_plays"):
-        activity = "training"
-    text = f"generation {_newest(report) + 1}: {activity}" if activity else "final match"
-    return _finished(report), report.get("generations"), text
-
-
-def _outcome(entry: Report) -> str:
-    if entry.get("is_abandoned"):
-        return "abandoned"
-    if entry["promoted"]:
-        return "promoted"
-    if entry["model"] == entry.get("against"):
-        return "same as the best"
-    if entry.get("is_undecided"):
-        return "undecided"
-    return "overtaken" if entry.get("is_overtaken") else "rejected"
+    """Return the generations that are finished and planned, and the activity. A voter of release 0.6 sends none."""
+    finished, activity = _finished(report), report.get("activity") or activity_of(report)
+    if activity != "final match":
+        activity = f"generation {report.get('first_generation', 1) + finished}: {activity}"
+    return finished, report.get("generations"), activity
 
 
 async def _details(client: Client, report: Report) -> Report:
@@ -141,7 +120,7 @@ async def _problems(client: Client, report: Report) -> list[Report]:
 
 
 def _shown(report: Report) -> Report:
-    """A status as people read it, with the verdict first."""
+    """Return a status as people read it, with the verdict first. A voter of release 0.6 sends no outcomes."""
     rated = report.get("rated_models", {})
     final = report.get("final")
     first = report.get("first_generation", 1)
@@ -173,7 +152,7 @@ def _shown(report: Report) -> Report:
         "changed": "\n".join(f"for generation {change['generation']}: {change['text']}" for change in changes),
         "league": None if wants_csv() else report.get("league"),
         "history": [
-            entry | {"outcome": _outcome(entry), "rating": rated.get(entry["model"])}
+            entry | {"outcome": entry.get("outcome") or outcome_of(entry), "rating": rated.get(entry["model"])}
             for entry in report.get("history", ())
         ],
     }
@@ -281,10 +260,10 @@ def _download_lines(report: Report) -> list[str]:
 
 def _summary(report: Report) -> list[str]:
     """What happened in a loop that has ended, what it cost, and what to do next."""
-    history, best, lines = report.get("history", ()), report.get("best"), []
+    history, best, lines = _shown(report)["history"], report.get("best"), []
     if (count := _finished(report)) > 0 and history:
         among = "" if len(history) >= count else f". Of the last {len(history)}"
-        counts = Counter(_outcome(one) for one in history)
+        counts = Counter(entry["outcome"] for entry in history)
         outcomes = ", ".join(f"{times} {outcome}" for outcome, times in counts.items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if gate := _gate_text(report):

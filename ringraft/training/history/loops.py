@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final, cast
 
+from ringraft.base.outcomes import activity_of, outcome_of
 from ringraft.base.run_name import players_of
+from ringraft.client.plans import ENDED
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
-from ringraft.responses.training import Loop, LoopFigures, LoopReport
+from ringraft.responses.training import Loop, LoopReport
 from ringraft.state.model import WindowSize
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
@@ -127,9 +129,8 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
     return {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
-        **first_fields(config_of(record)),
+        **complete_report(config_of(record), report),
         "config": record.key,
-        **report,
         "threshold": settings.threshold,
         "games": usage.games,
         "abandoned": abandoned_view(tables, record.key),
@@ -151,10 +152,10 @@ def _changeable(settings: LoopSettings) -> Json:
     return {name: value for name, value in given.items() if SETTINGS[name].traits.can_change and name != "params"}
 
 
-def first_fields(config: Mapping[str, Any]) -> LoopFigures:
-    """The fields that a loop's status has before its first step has run."""
+def complete_report(config: Mapping[str, Any], report: Mapping[str, Any]) -> LoopReport:
+    """Return a loop's report with its config's fields, its activity and each generation's outcome."""
     settings = LoopSettings.of_unchecked(config)
-    return {
+    status: Json = {
         "name": settings.name,
         "board_type": settings.board_type,
         "num_players": settings.num_players,
@@ -166,7 +167,13 @@ def first_fields(config: Mapping[str, Any]) -> LoopFigures:
         "generation": 0,
         "first_generation": config.get("first_generation", 1),
         "best": None,
+        **report,
     }
+    if "step" in status and status["state"] not in ENDED:
+        status["activity"] = activity_of(status)
+    if isinstance(history := status.get("history"), list):  # A worker of an earlier release may have written it.
+        status["history"] = [entry | {"outcome": outcome_of(entry)} for entry in history if isinstance(entry, dict)]
+    return cast(LoopReport, status)
 
 
 def _step_report(record: LoopRecord, lookup: Lookup) -> Json:

@@ -8,6 +8,7 @@ import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
 import {
   bytes,
+  capitalize,
   cost,
   count,
   duration,
@@ -143,14 +144,7 @@ const interval = (elo) =>
 const EVEN = "50% is even";
 const score = (share) => percent(Number.isFinite(share) ? 100 * share : null);
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
-
-function outcome(entry) {
-  if (entry.is_abandoned) return badge("Abandoned");
-  if (entry.promoted) return badge("Promoted", "green");
-  if (entry.model === entry.against) return badge("Same as the best");
-  if (entry.is_undecided) return badge("Undecided", "amber");
-  return badge(entry.is_overtaken ? "Overtaken" : "Rejected");
-}
+const OUTCOME_COLORS = { promoted: "green", undecided: "amber" };
 
 const voidByWorker = (report) =>
   Object.entries(report.void ?? {})
@@ -180,7 +174,7 @@ function gauntlet(report) {
 }
 
 function loop(report) {
-  const { generation, generations, step, best, final, history, state, endless, params, settings, games } = report;
+  const { generation, generations, activity, best, final, history, state, endless, params, settings, games } = report;
   const before = (report.first_generation ?? 1) - 1;
   const finished = endless ? generation - before : generation;
   const { verdict, models = [] } = report;
@@ -192,15 +186,14 @@ function loop(report) {
   );
   const link = (number) => h("a", { href: generationHref(configOf(report), number) }, number);
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
-  const first = report.trainer_plays ? "Training" : "Self-play";
-  const steps = { play: first, train: first, judge: "Training", promote: "Gate", end: "Final match" };
+  const current = activity !== "final match" && `generation ${before + finished + 1}`;
   return [
     card(
       null,
       {},
       figures(
         ["Generations finished", endless ? count(finished) : ofTotal(finished, generations), endless && "endless"],
-        state === "running" && ["Now", steps[step] ?? step, step !== "end" && `generation ${before + finished + 1}`],
+        state === "running" && activity && ["Now", capitalize(activity), current],
         ["Best model", shortHash(best)],
         hasGate && ["Gate score to pass", score(report.threshold), EVEN],
         final && [
@@ -237,7 +230,7 @@ function loop(report) {
             ["Generation", (one) => link(one.number ?? one.generation + 1)],
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
             hasGate && ["Against", (one) => h("code", shortHash(one.against)), "wide"],
-            ["Verdict", outcome],
+            ["Verdict", ({ outcome }) => outcome && badge(words(outcome), OUTCOME_COLORS[outcome])],
             ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
             hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
             hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],

@@ -181,6 +181,8 @@ async def test_a_run_goes_on_from_the_generation_whatever_was_in_flight(run, kin
         history = (await run.get(f"/loop/status?id={started['id']}"))["history"]
         assert all(one["model"] == run.model(one["number"]) for one in history) and history[-1]["number"] == 6
         assert {one["number"] for one in history if one.get("is_abandoned")} in ({3}, {3, 4})
+        outcomes = {entry["number"]: entry["outcome"] for entry in history}
+        assert (outcomes[3], outcomes[6]) == ("abandoned", "promoted")
     if kind == "with an end":
         await run.post("/work/complete", **await run.report(training))
         await run.until(lambda _: False)

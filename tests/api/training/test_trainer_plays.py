@@ -68,6 +68,7 @@ async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(ru
     assert sum(item["config"]["num_games"] for item in run.of_purpose("rating")) >= 2 * SIZES["num_games"]
     status = await run.get(f"/loop/status?id={started['id']}")
     assert (status["trainer_plays"], status["step"], status.get("why")) == (True, "judge", None)
+    assert status["activity"] == "training"
     notify = run.api.node.settings.notify
     assert not [*of_training(run.tables), *of_lineages(run.tables), *stuck_loops(run.tables, notify)]
 

@@ -88,6 +88,14 @@ def test_a_model_that_a_newer_one_passed_is_not_called_rejected(node, run_at):
     assert [line.split()[-1] for line in lines[-5:]] == ["no", "overtaken", "overtaken", "no", "yes"]
 
 
+def test_a_status_shows_the_voters_outcomes_and_activity(node, run_at):
+    history = [entry(1, "a", "z", False) | {"outcome": "undecided"}]
+    report = {"state": "running", "generation": 1, "step": "train", "activity": "gate", "history": history}
+    node.answers["GET", "/loop/status"] = (200, report)
+    text = run_at(node.address, "loop", "status", "l")[1]
+    assert "step generation 2: gate" in lines_of(text) and text.split()[-1] == "undecided" and "activity" not in text
+
+
 def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, run_at):
     elo, score = {"value": 171, "low": 100, "high": 240}, {"value": 0.73}
     node.answers["GET", "/loop/status"] = (200, {
