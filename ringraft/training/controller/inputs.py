@@ -22,7 +22,7 @@ from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
 from ringraft.training.plan_item import WORK_TYPE
-from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.standing import RunGames, Standing
 from ringraft.training.planners.steps import FinishedItem
 

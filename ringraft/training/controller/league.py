@@ -36,7 +36,7 @@ from ringraft.training import catalog
 from ringraft.training.history.league import PROOFS_MIN, faults_of, recent_scores, score_among, sum_scores
 from ringraft.training.history.loops import best_of, config_of, settings_of
 from ringraft.training.plan_item import ORIGIN_FIELD
-from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.steps import Step
 
 WEIGHT: Final = 1_000_000

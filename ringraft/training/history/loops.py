@@ -29,7 +29,7 @@ from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.league import league_view
 from ringraft.training.history.plans import Lookup, progress_of
-from ringraft.training.planners.rounds.progress import AFTER_GATE, AFTER_TRAINING
+from ringraft.training.planners.loop_progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.ratings.statistics import between_two
 
@@ -218,7 +218,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "num_players": unpacked_map(record.order.play.config).get("num_players"),
         "generation": record.trained - record.gates,
         "generations": None,
-        "step": "judge" if is_training else "promote" if record.gates else "train",
+        "step": AFTER_TRAINING if is_training else AFTER_GATE if record.gates else AFTER_PLAY,
         "best": best_of(tables, record.key),
         "files": next_window(tables, record.key, with_new_games(tables, record, size_of(orders[1]))).totals.files,
         "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],

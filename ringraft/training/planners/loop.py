@@ -14,7 +14,7 @@ from ringraft.state.legacy import file_lists
 from ringraft.training.catalog import BOARD
 from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore
-from ringraft.training.planners.rounds.progress import Progress
+from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import STEPS_MAX, check_step
 from ringraft.training.seeds import derived_seed

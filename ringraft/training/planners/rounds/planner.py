@@ -32,8 +32,7 @@ from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import checking, gate
 from ringraft.training.planners.judging import Gate, Item, Judge
 from ringraft.training.planners.loop import Loop, needs_dataset
-from ringraft.training.planners.rounds.items import Items
-from ringraft.training.planners.rounds.progress import (
+from ringraft.training.planners.loop_progress import (
     AFTER_GATE,
     AFTER_LAST_MATCHES,
     AFTER_PLAY,
@@ -41,6 +40,7 @@ from ringraft.training.planners.rounds.progress import (
     START,
     Progress,
 )
+from ringraft.training.planners.rounds.items import Items
 from ringraft.training.planners.rounds.reports import report_final, report_generation, report_progress
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, Finished, FinishedItem, Step
