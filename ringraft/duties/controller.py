@@ -14,12 +14,14 @@ from ringraft.state.records import ACTIVE, AncestryRecord
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.protection import check_of
 from ringraft.training.controller.run import decide
+from ringraft.training.controller.short_windows import runs_of_campaigns
 from ringraft.training.plan_item import WORK_TYPE
 
 LOOK_S: Final = 1.0
 """The time between two rounds when nothing happens, which bounds how late a wait ends."""
 WAKING_EVENTS: Final = frozenset(
     {"WORK_UNBLOCKED", "WORK_FAILED", "TRAINING_COMPLETE", "LOOP_STARTED", "LOOP_RESUMED", "WORK_TYPE_RESUMED"}
+    | {"GAMES_EXCLUDED", "NODE_DISTRUSTED"}
     | {"GAME_ADDED", "GAME_RESTORED"}
 )
 
@@ -70,6 +72,7 @@ class Controller(Duty):
         self._settled = {key: self._settled.get(key) for key in tables.ancestries}
         keys = {key for key, ancestry in tables.ancestries.items() if ancestry is not self._settled[key]}
         keys.update(loop.key for loop in tables.loops.values() if loop.state == ACTIVE)
+        keys.update(runs_of_campaigns(tables))
         keys.update(joined(*run) for run in tables.indexes.steps)
         keys.update(key for key in tables.strengths if (check := check_of(tables, key)) and check.step)
         return sorted(keys)

@@ -45,8 +45,11 @@ def of_strength(tables: Tables) -> Iterator[Problem]:
     """The problems that the state shows."""
     for training in trainings(tables):
         if (loop := training.loop) is not None:
-            found = (_decline(training, loop), _rolled_back(training, loop), _budget_spent(training, loop))
-            yield from filter(None, found)
+            yield from filter(None, (_decline(training, loop), _rolled_back(training, loop)))
+    # A run has one ``Training``, but a campaign or a newer loop may run beside the loop that is paused.
+    for loop in tables.loops.values():
+        if protection.stop_cause(loop) is StopCause.BUDGET:
+            yield _budget_spent(Training(tables, loop.key, loop, is_running=False), loop)
 
 
 def _is_being_handled(training: Training) -> bool:
@@ -194,9 +197,7 @@ def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
     return training.problem(Kind.ROLLED_BACK, WARNING, title, cause, _look(training), done.wall_ms, told)
 
 
-def _budget_spent(training: Training, loop: LoopRecord) -> Problem | None:
-    if protection.stop_cause(loop) is not StopCause.BUDGET:
-        return None
+def _budget_spent(training: Training, loop: LoopRecord) -> Problem:
     budget = math.ceil(BUDGET_FACTOR * safeguards.dollars_spent(training.tables, loop))
     fix = f"to go on, run ringraft loop set {run_or_id(training.tables, loop)} budget={budget}"
     problem = training.problem(Kind.LOOP_BUDGET_SPENT, WARNING, "is paused", loop.why, fix, loop.changed_wall_ms)

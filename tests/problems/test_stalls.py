@@ -110,3 +110,15 @@ async def test_a_slow_first_generation_and_a_long_training_are_no_stall(run, kin
     await run.post("/loop/cancel", id=KEY)
     await run.until(lambda item: (f"{KEY}:b", 5) in run.tables.generations and item["work_type"] == "training")
     assert not stalls(run, later_minutes=600)
+
+
+async def test_a_stall_says_that_self_play_finds_no_slot_or_fails(run):
+    await start(run, "endless")
+    [problem] = stalls(run, later_minutes=61)
+    assert problem.cause == Naming("no free slot") and problem.fix == Naming("add a worker")
+    item = await run.claim()
+    lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+    await run.post("/work/start", **lease)
+    await run.post("/work/fail", **lease, error="size mismatch", retryable=False)
+    [problem] = stalls(run, later_minutes=61)
+    assert problem.cause == Naming("size mismatch") and problem.fix == Naming(item["work_id"])

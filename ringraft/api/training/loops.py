@@ -34,7 +34,7 @@ from ringraft.state.model import Command, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, PAUSED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_of_variant
+from ringraft.state.training.boards import BOARD_SEPARATOR, game_name
 from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
@@ -314,7 +314,8 @@ async def _follow_version(call: Call, loop_id: str) -> None:
     record = tables.loops.get(loop_id)
     if record is None or record.state not in (PAUSED, FAILED):
         return
-    game = game_of_variant(tables, record.class_key)
+    # The game is looked up without the loop's board, which this version may lack.
+    game = tables.games.get(game_name(record.class_key).partition(BOARD_SEPARATOR)[0])
     if game is not None and (obstacle := versions.obstacle_of(tables, record, game)):
         raise Problem("conflict", f"{obstacle}; ringraft game versions {game.name} lists those that can be restored")
     if (change := versions.follow(tables, record)) is not None:

@@ -19,10 +19,12 @@ from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
 from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
+from ringraft.state.training.loops import loop_id_of
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
 
 SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
+LOOP_TURNS_SINCE = 11
 
 
 def could_create_item(tables: TrainingTables, op: Claim, spare: FreeCapacity) -> bool:
@@ -91,6 +93,21 @@ class CampaignItemFactory:
             return -campaign.order.priority, self._tally(campaign).spent, campaign.name
 
         return min((campaign for campaign in campaigns if self._next_units(campaign)), key=rank, default=None)
+
+    def has_waited_longer(self, campaign: CampaignRecord, work_id: str) -> bool:
+        """Return whether an endless loop has had no self-play item since another loop added this one.
+
+        Loops with an end have the higher priority, and could otherwise keep every slot until they end.
+        """
+        tables = self._tables
+        if tables.version < LOOP_TURNS_SINCE or not campaign.order.is_loop_play:
+            return False
+        queued, created_log_ms = tables.items[work_id], self._tally(campaign).minted_log_ms
+        if not loop_id_of(tables, queued) or queued.set_priority is not None:
+            return False
+        if created_log_ms is None:
+            return True
+        return self._at.log_ms - created_log_ms > self._at.wall_ms - queued.spec.created_wall_ms
 
     def create_for_worker(self, campaign: CampaignRecord) -> str:
         """Create the campaign's next item, count it against the claiming worker's capacity, and return its id."""
@@ -230,10 +247,15 @@ class CampaignQueue:
     def take(self) -> str:
         """Return the id of the next item by priority. At equal priority, a queued item goes before a new one."""
         campaign = self._factory.choose(self._campaigns)
-        if campaign is None or (self._queue and self._queue.priority() >= campaign.order.priority):
+        if campaign is None or self._is_behind_queue(campaign):
             assert self._queue is not None
             return self._queue.take()
         return self._factory.create_for_worker(campaign)
+
+    def _is_behind_queue(self, campaign: CampaignRecord) -> bool:
+        if not self._queue or self._queue.priority() < campaign.order.priority:
+            return False
+        return not self._factory.has_waited_longer(campaign, self._queue.next_id())
 
     def __bool__(self) -> bool:
         return bool(self._queue) or self._factory.choose(self._campaigns) is not None

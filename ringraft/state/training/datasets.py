@@ -484,7 +484,7 @@ def with_current_window(tables: TrainingTables, item: Item) -> Item:
     span, dataset = span_of(new), games_of(tables, key_of(new))
     if span is None or new.window is None or span.born != dataset.born:
         return item
-    if new.left_out is None and not filter_of(tables, dataset):
+    if new.left_out is None and not filter_of(tables, dataset) and not skips_old_games(tables, new):
         return item
     is_empty = not window_for(tables, new, span.end).totals.items
     renewed = with_window(tables, new, None if is_empty else span.end)

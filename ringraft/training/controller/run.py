@@ -9,14 +9,23 @@ from ringraft.state.commands import Op
 from ringraft.state.records import ACTIVE
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.training.controller import checks, failures, kept_states, league, safeguards, steps, versions
+from ringraft.training.controller import (
+    checks,
+    failures,
+    kept_states,
+    league,
+    safeguards,
+    short_windows,
+    steps,
+    versions,
+)
 
 
 def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
     """Return the commands that the run needs now. Each may be lost, late or repeated."""
     if tables.version < loops.CONTROLLER_SINCE:
         return []
-    commands: list[Op] = []
+    commands: list[Op] = [*short_windows.cancel_trainings(tables, key)]
     if (check := checks.advance(tables, key)) is not None:
         commands.append(check)
     troubled_loops = set()

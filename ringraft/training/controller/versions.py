@@ -23,7 +23,7 @@ from ringraft.state.commands import ChangeLoop
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import GameRecord, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import board_of, game_name, game_of_variant, registered_name
+from ringraft.state.training.boards import BOARD_SEPARATOR, board_of, game_name, game_of_variant, registered_name
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
@@ -133,6 +133,8 @@ def obstacle_of(tables: Tables, loop: LoopRecord, version: GameRecord) -> str | 
     work_types = [work_type for work_type in STAGES if work_type != GAMES or has_selfplay]
     fault = _fault(tables, version, loop.class_key, config, work_types)
     way_out = f"change game.yaml, or run ringraft loop cancel {loop.loop_id}"
+    if loop.has_ended:
+        way_out = "change game.yaml, or start another loop"
     if fixed := _fixed_params(tables, version, loop.class_key, config):
         way_out = f"run {_set_line(loop, 'remove_params', fixed)}"
     elif fault is None and game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
@@ -165,7 +167,7 @@ def _fault(
     tables: Tables, version: GameRecord, variant: str, config: Mapping[str, Any], work_types: Sequence[str]
 ) -> str | None:
     """Return why workers would refuse the items of a config. They ignore parameters that the game does not declare."""
-    board = board_of(tables, variant)
+    board = game_name(variant).partition(BOARD_SEPARATOR)[2]
     if board and board not in registered(version).boards:
         return f"{version.name} has no board {board}"
     if not work_types:

@@ -18,6 +18,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.boards import board_of, game_of_variant
 from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
@@ -38,6 +39,9 @@ SCORE_DIGITS: Final = 4
 
 def run_or_id(tables: Tables, record: LoopRecord) -> str:
     """Name a loop in a command: by its run, or by its id if the run could stand for another loop."""
+    game = game_of_variant(tables, record.key)
+    if game is not None and game.boards and not board_of(tables, record.key):
+        return record.loop_id  # Its game has got boards since, and the run's name may stand for the first.
     for other in tables.loops.values():
         if other.loop_id == record.loop_id or other.key != record.key:
             continue

@@ -163,13 +163,21 @@ def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
         own_games = f"ringraft loop set {run_or_id(tables, loop)} games_from=null"
         fix = f"start or resume a loop of {source}, or let this one play its own games with {own_games}"
         return f"{awaited}, which no loop or campaign plays any more", fix
+    if (failed := loop.failed_plays) is not None:
+        fix = f"remove the cause; read ringraft work logs {failed.work_id}"
+        return f"{awaited}, and its self-play fails: {failed.error}", fix
     unusable = counted_games(tables.tallies[name]) - cycle.new_games
-    if unusable >= cycle.games_per_training:
+    has_had_games = games_of(tables, loop.key).next_wall_ms >= loop.changed_wall_ms
+    if unusable >= cycle.games_per_training and has_had_games:
         return f"{awaited}, because {unusable:,} new ones are {_unusable_as(loop)}", _see_games(source)
     if source != loop.key:
         return awaited, f"see why {source} plays so few with ringraft loop list"
-    if why := idle_because(tables, tables.campaigns[campaign_id(loop.order.play)]):
+    play = campaign_id(loop.order.play)
+    if why := idle_because(tables, tables.campaigns[play]):
         awaited += f", and its self-play waits: {why}"
+    elif not tables.tallies[play].open:
+        fix = "add a worker, or pause other work; see ringraft loop list"
+        return f"{awaited}, and its self-play finds no free slot", fix
     return awaited, _see_items(loop)
 
 

@@ -87,12 +87,19 @@ class ClassQueue:
 
     def priority(self) -> int:
         """The priority of the item that ``take`` would return. The queue must not be empty."""
+        return priority_at(self._head()[0])
+
+    def next_id(self) -> str:
+        """The id that ``take`` would return. The queue must not be empty."""
+        return self._head()[1]
+
+    def _head(self) -> tuple[int, str]:
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
             self._advance()
             self._is_taken = False
-        return priority_at(self._heads[0][0][0])
+        return self._heads[0][0]
 
     def _advance(self) -> None:
         _, number, shape, walk = self._heads[0]
