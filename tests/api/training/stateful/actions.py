@@ -1,0 +1,330 @@
+"""What users do and what goes wrong. Each ``@action`` is a step that the state machine may draw.
+
+An action names a run, a loop or a generation by an index among those that exist, so every story can be played. The API
+may refuse it. If it does not, the action notes in the ledger what the manual says has happened.
+"""
+
+import math
+from dataclasses import replace
+
+from hypothesis import strategies as st
+
+from tests.api.training.stateful import choices
+from tests.api.training.stateful.choices import Game, mostly
+from tests.api.training.stateful.cluster import Refused
+from tests.api.training.stateful.fleet import FAULTS, WORKERS, hash_of
+from tests.api.training.stateful.ledger import UNKNOWN, Loop
+
+ACTIONS = {}
+"""The strategies of each action's arguments."""
+INDEX = st.integers(0, 3)
+WORKER = st.sampled_from(WORKERS)
+NAME = st.sampled_from(["", "a", "b"])
+SETTINGS = choices.start_settings()
+LOOPS_MAX = 4
+"""Each further loop needs its share of the slots, and so lengthens every wait."""
+
+
+def action(**arguments):
+    def register(method):
+        ACTIONS[method.__name__] = arguments
+        return method
+
+    return register
+
+
+def pick(things, index):
+    """Return one of the things, counting from the newest. Raises Refused if there is none."""
+    things = list(things)
+    if not things:
+        raise Refused("there is nothing to act on")
+    return things[-1 - index % len(things)]
+
+
+def fields_of(key):
+    """Return the fields of a request that name a run's variant, and the run's name."""
+    variant, _, name = key.partition(":")
+    board_type, _, players = variant.rpartition("_")
+    return {"board_type": board_type, "num_players": int(players.removesuffix("p"))}, name
+
+
+class User:
+    def __init__(self, cluster, ledger, fleet):
+        self._cluster, self._ledger, self._fleet = cluster, ledger, fleet
+        self._game = None
+        self.campaigns = {}
+        """The run and the work type of each."""
+
+    # -- versions ----------------------------------------------------------------------------------------------
+
+    async def add_game(self, traits):
+        await self._add_version(Game(**traits))
+
+    @action(changes=choices.GAME_CHANGES)
+    async def add_version(self, changes):
+        await self._add_version(replace(self._game, **changes))
+
+    async def _add_version(self, game):
+        bundle = await self._cluster.upload({"game.yaml": game.text(), "code": str(len(self._fleet.versions))})
+        self._fleet.versions[bundle] = game
+        await self.change_game("/games", {"bundle": bundle})
+
+    @action(version=INDEX)
+    async def restore_version(self, version):
+        versions = (await self._cluster.get("/games/toy/versions"))["items"]
+        await self.change_game("/games/toy/restore", {"version": pick(versions, version)["version"]})
+
+    async def change_game(self, path, body):
+        await self._cluster.post(path, body)
+        self._game = self._fleet.versions[(await self._cluster.get("/games/toy"))["bundle"]]
+
+    # -- loops -------------------------------------------------------------------------------------------------
+
+    @action(name=NAME, variant=mostly(0, 1, 2), settings=SETTINGS)
+    async def start(self, name, variant, settings):
+        await self._start(self._variant(variant), name, settings)
+
+    @action(run=INDEX, settings=SETTINGS, keeps_settings=st.booleans())
+    async def start_again(self, run, settings, keeps_settings):
+        run = self._run(run)
+        for loop in self._ledger.loops.values():
+            if loop.run is run and (await self.status_of(loop))["state"] in ("running", "paused"):
+                await self.control_loop(loop, "cancel")
+        await self._start(*fields_of(run.key), {"keep_settings": True} if keeps_settings else settings)
+
+    @action(run=INDEX, generation=INDEX, variant=st.none() | INDEX, settings=SETTINGS, keeps_settings=st.booleans())
+    async def fork(self, run, generation, variant, settings, keeps_settings):
+        parent = self._run(run)
+        number = (await self._generation(parent, generation))["generation"]
+        settings = {"keep_settings": True} if keeps_settings else settings
+        fields = fields_of(parent.key)[0] if variant is None else self._variant(variant)
+        loop = await self._start(fields, self._new_name(), settings | {"from": f"{parent.key}@{number}"})
+        if fields == fields_of(parent.key)[0] and loop.run.source is None:
+            self._ledger.inherit(loop.run, parent)
+
+    @action(run=INDEX, settings=SETTINGS)
+    async def start_on_games_of(self, run, settings):
+        source = self._run(run)
+        settings = settings | {"games_from": source.key, "max_lag": None}
+        await self._start(fields_of(source.key)[0], self._new_name(), settings)
+
+    @action(variant=mostly(0, 1), settings=SETTINGS)
+    async def start_from_outside_model(self, variant, settings):
+        fields, name = self._variant(variant), self._new_name()
+        key = "{board_type}_{num_players}p:{name}".format(**fields, name=name)
+        await self._cluster.post("/models", {"config": key, "model": hash_of(key)})
+        await self._start(fields, name, settings)
+
+    async def _start(self, variant, name, settings):
+        if sum(not loop.is_cancelled for loop in self._ledger.loops.values()) >= LOOPS_MAX:
+            raise Refused("there are enough loops")
+        body = variant | self._fitting(settings) | ({"name": name} if name else {})
+        loop_id = (await self._cluster.create("/loop/start", body))["id"]
+        status = await self._cluster.get(f"/loop/status?id={loop_id}")
+        loop = self._ledger.loops[loop_id] = Loop(loop_id, self._ledger.run(status["config"]))
+        await self._note_settings(loop)
+        return loop
+
+    def _fitting(self, settings):
+        """Return the settings without those that the game is sure to refuse."""
+        unfit = set()
+        if not self._game.has_league:
+            unfit |= {"league", "league_share", "league_size"}
+        if "greedy" not in self._game.agents:
+            unfit.add("league")
+        if "width" not in self._game.params:
+            unfit.add("params")
+        if "epochs" not in self._game.params:
+            unfit.add("epochs")
+        return {name: value for name, value in settings.items() if name not in unfit}
+
+    @action(loop=INDEX, changes=choices.SETTING_CHANGES)
+    async def set(self, loop, changes):
+        await self.change_loop(self._loop(loop), self._fitting(changes))
+
+    @action(loop=INDEX)
+    async def remove_param(self, loop):
+        await self.change_loop(self._loop(loop), {"remove_params": ["width"]})
+
+    @action(loop=INDEX, run=st.none() | INDEX)
+    async def set_games_from(self, loop, run):
+        await self.change_loop(self._loop(loop), {"games_from": None if run is None else self._run(run).key})
+
+    async def change_loop(self, loop, changes):
+        await self._cluster.post("/loop/set", {"id": loop.id, **changes})
+        await self._note_settings(loop)
+
+    async def _note_settings(self, loop):
+        status = await self.status_of(loop)
+        loop.settings.append((self._cluster.now_s, status["settings"] | {"endless": status["endless"]}))
+        self._ledger.set_source(loop.run, self._ledger.runs[status["games_from"]] if status["games_from"] else None)
+
+    @action(loop=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]))
+    async def control(self, loop, verb):
+        await self.control_loop(self._loop(loop), verb)
+
+    async def control_loop(self, loop, verb):
+        await self._cluster.post(f"/loop/{verb}", {"id": loop.id})
+        loop.is_paused, loop.is_cancelled = verb == "pause", verb == "cancel"
+
+    async def status_of(self, loop):
+        return await self._cluster.get(f"/loop/status?id={loop.id}")
+
+    # -- models ------------------------------------------------------------------------------------------------
+
+    @action(run=INDEX, generation=INDEX, keep_games=mostly(False, True))
+    async def roll_back(self, run, generation, keep_games):
+        run = self._run(run)
+        await self.roll_back_to(run, (await self._generation(run, generation))["generation"], keep_games=keep_games)
+
+    async def roll_back_to(self, run, number, *, keep_games=False):
+        await self._cluster.post(f"/models/{run.key}/rollback", {"to": number, "keep_games": keep_games})
+        await self._note_rollback(run, number, keep_games=keep_games)
+
+    @action(loop=INDEX, generation=INDEX)
+    async def recover(self, loop, generation):
+        loop = self._loop(loop)
+        number = (await self._generation(loop.run, generation))["generation"]
+        await self.change_game("/loop/recover", {"id": loop.id, "to": number})
+        loop.is_paused = False
+        await self._note_rollback(loop.run, number, keep_games=False)
+        await self._note_settings(loop)
+
+    async def _note_rollback(self, run, number, *, keep_games):
+        generations = await self._generations(run)
+        earlier = {row["model"] for row in generations if row["generation"] <= number}
+        run.abandoned = set() if keep_games else {row["model"] for row in generations} - earlier
+
+    @action(run=INDEX, generation=st.none() | INDEX)
+    async def promote(self, run, generation):
+        """Without a generation, the model is from elsewhere."""
+        run = self._run(run)
+        model = hash_of(self._cluster.now_s)
+        if generation is not None:
+            model = (await self._generation(run, generation))["model"]
+        await self._cluster.post("/models", {"config": run.key, "model": model})
+
+    # -- games -------------------------------------------------------------------------------------------------
+
+    @action(run=INDEX, items=st.sampled_from([1, 5]))
+    async def import_games(self, run, items):
+        run, hashes = self._run(run), [hash_of(self._cluster.now_s, number) for number in range(items)]
+        played = [{"games": 2, "files": [{"sha256": sha256, "bytes": 1}]} for sha256 in hashes]
+        await self._cluster.post(f"/datasets/{run.key}/import", {"source": hashes[0], "items": played})
+        for sha256 in hashes:
+            self._ledger.add_file(run, sha256, games=2, model=UNKNOWN)
+
+    @action(run=INDEX, by=st.sampled_from(["node", "item", "file", "version", "model"]), file=INDEX)
+    async def exclude(self, run, by, file):
+        """Exclude the games that have something in common with one of the newest files."""
+        run = self._run(run)
+        files = (games for sha256, games in self._ledger.files.items() if sha256 in run.files and games.item)
+        condition = by, getattr(pick(files, file), by)
+        await self._cluster.post(f"/datasets/{run.key}/exclude", await self._selection(run, *condition))
+        run.exclusions[condition] = math.inf
+
+    @action(run=INDEX, exclusion=INDEX)
+    async def include(self, run, exclusion):
+        run = self._run(run)
+        await self.include_games(run, pick(run.exclusions, exclusion))
+
+    async def include_games(self, run, condition):
+        await self._cluster.post(f"/datasets/{run.key}/include", await self._selection(run, *condition))
+        del run.exclusions[condition]
+        if condition[0] == "model":
+            run.abandoned.discard(condition[1])
+
+    async def _selection(self, run, name, value):
+        if name != "model":
+            return {name: value}
+        numbers = [row["generation"] for row in await self._generations(run) if row["model"] == value]
+        number = 0 if value is None else pick(numbers, 0)
+        return {"generations": [number, number]}
+
+    @action(worker=WORKER)
+    async def ban_or_unban(self, worker):
+        await self.set_ban(worker, is_banned=worker not in self._ledger.banned)
+
+    async def set_ban(self, worker, *, is_banned):
+        await self._cluster.post("/admin/distrust" if is_banned else "/admin/trust", {"node_id": worker})
+        self._ledger.banned ^= {worker}
+
+    # -- campaigns ---------------------------------------------------------------------------------------------
+
+    @action(run=INDEX, generation=st.none() | INDEX, target=st.sampled_from([None, 8]))
+    async def add_selfplay_campaign(self, run, generation, target):
+        run = self._run(run)
+        config = {} if generation is None else {"model": (await self._generation(run, generation))["model"]}
+        await self.add_campaign(run, config, work_type="selfplay", item_units=2, target=target)
+
+    @action(run=INDEX, target=st.sampled_from([1, 3]))
+    async def add_training_campaign(self, run, target):
+        judge, rule = {"num_games": 4, "games_per_round": 4, "rating_share": 0}, {"min_games": 4, "cooldown_s": 0}
+        await self.add_campaign(self._run(run), {"judge": judge}, work_type="training", training=rule, target=target)
+
+    async def add_campaign(self, run, config, **fields):
+        variant, name = fields_of(run.key)
+        campaign = f"c{len(self.campaigns)}"
+        body = {"campaign_id": campaign, "config": variant | config, "experiment": name or None, **fields}
+        await self._cluster.post("/campaigns", body)
+        self.campaigns[campaign] = run, fields["work_type"]
+
+    @action(campaign=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]))
+    async def control_campaign(self, campaign, verb):
+        await self._cluster.post(f"/campaigns/{pick(self.campaigns, campaign)}/{verb}")
+
+    # -- faults ------------------------------------------------------------------------------------------------
+
+    @action(run=INDEX, fault=st.sampled_from(FAULTS))
+    async def break_program(self, run, fault):
+        work_type, kind = fault
+        self._fleet.faults[self._run(run).key, work_type] = kind
+
+    @action()
+    async def mend_programs(self):
+        self._fleet.faults.clear()
+
+    @action(run=INDEX, model=INDEX)
+    async def outgrow_model(self, run, model):
+        """From now on, the code cannot load one of a run's earlier best models."""
+        earlier = (await self._cluster.get(f"/models/{self._run(run).key}"))["earlier"]
+        self._fleet.unloadable.add(pick(earlier, model)["model"])
+
+    @action(worker=WORKER)
+    async def lose_or_start_worker(self, worker):
+        worker = self._fleet.workers[worker]
+        if worker.is_up:
+            self._fleet.lose_worker(worker)
+        else:
+            await self._fleet.start_worker(worker)
+
+    @action(worker=WORKER)
+    async def break_machine(self, worker):
+        self._fleet.workers[worker].is_broken = True
+
+    @action()
+    async def replace_leader(self):
+        await self._cluster.replace_leader()
+
+    # -- what an index stands for ------------------------------------------------------------------------------
+
+    def _run(self, index):
+        return pick(self._ledger.runs.values(), index)
+
+    def _loop(self, index):
+        return pick((loop for loop in self._ledger.loops.values() if not loop.is_cancelled), index)
+
+    def _variant(self, index):
+        board_types = [f"toy.{board}" for board in self._game.boards] or ["toy"]
+        variants = [{"board_type": name, "num_players": count} for count in self._game.players for name in board_types]
+        return variants[index % len(variants)]
+
+    def _new_name(self):
+        return f"r{len(self._ledger.loops)}"
+
+    async def _generations(self, run):
+        rows = (await self._cluster.get(f"/models/{run.key}/generations?limit=1000"))["items"]
+        return sorted(rows, key=lambda row: row["generation"])
+
+    async def _generation(self, run, index):
+        return pick(await self._generations(run), index)

@@ -1,0 +1,30 @@
+"""Whatever users do and whatever fails, a run advances or says why not. ``search`` plays further seeds."""
+
+import pytest
+
+from ringraft.api.training.loops import BODY
+from ringraft.games import manifest
+from tests.api.training.stateful import choices
+from tests.api.training.stateful.machine import Runs, draw_stories
+from tests.breadth import by_tier
+
+
+@pytest.mark.parametrize("seed", range(by_tier(1, long=20)))
+def test_runs_advance_on_usable_games_and_stop_no_other(seed):
+    draw_stories(Runs, seed)
+
+
+def listed_in(reasons):
+    return {name for names in reasons.values() for name in names}
+
+
+def test_each_setting_of_a_loop_is_drawn_or_irrelevant():
+    drawn = {*choices.SIZES, *choices.CHANGEABLE, *choices.AT_START, *choices.CHOSEN_BY_ACTIONS}
+    assert drawn ^ listed_in(choices.IRRELEVANT_SETTINGS) == BODY.fields.keys()
+
+
+def test_each_field_of_game_yaml_is_drawn_or_irrelevant():
+    fields = choices.FULLEST_GAME.fields()
+    drawn = set(fields).union(*(fields.get(stage, ()) for stage in manifest.PLACEHOLDERS))
+    declared = set(manifest.GAME.fields).union(manifest.STAGE_FIELDS, *manifest.OWN_FIELDS.values())
+    assert drawn ^ listed_in(choices.IRRELEVANT_GAME_FIELDS) == declared
