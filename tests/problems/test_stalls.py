@@ -88,6 +88,7 @@ async def test_a_training_that_no_worker_claims_is_a_stall(run):
     assert not stalls(run, later_minutes=1)
     await play(run, 2)
     assert stalls(run)[0].cause == Naming("training waits")
+    assert stalls(run)[0].fix == Naming("add a worker")
 
 
 @both_kinds

@@ -30,6 +30,7 @@ GENERATIONS_MIN: Final = 3
 IDLE_MS: Final = 3_600_000
 """While it is unknown, a loop has stalled if nothing has run for it for this long."""
 ITEMS_READ_MAX: Final = 10_000
+MAKE_ROOM: Final = "add a worker, or pause other work; see ringraft loop list"
 
 
 class Stall(NamedTuple):
@@ -156,8 +157,9 @@ def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
         return _awaited_by_step(tables, loop)
     name, source = campaign_id(loop.order.train), source_of(tables, loop.key)
     if cycle.is_training or not cycle.lacks_games:
-        awaited = idle_because(tables, tables.campaigns[name]) or "its training waits for a free worker"
-        return awaited, _see_items(loop)
+        if why := idle_because(tables, tables.campaigns[name]):
+            return why, _see_items(loop)
+        return "its training waits for a free worker", MAKE_ROOM
     awaited = f"it waits for {cycle.games_per_training - cycle.new_games:,} more games of {source}"
     if _has_lost_source(tables, loop):
         own_games = f"ringraft loop set {run_or_id(tables, loop)} games_from=null"
@@ -176,8 +178,7 @@ def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
     if why := idle_because(tables, tables.campaigns[play]):
         awaited += f", and its self-play waits: {why}"
     elif not tables.tallies[play].open:
-        fix = "add a worker, or pause other work; see ringraft loop list"
-        return f"{awaited}, and its self-play finds no free slot", fix
+        return f"{awaited}, and its self-play finds no free slot", MAKE_ROOM
     return awaited, _see_items(loop)
 
 

@@ -24,7 +24,7 @@ PATIENCE_ROUNDS = 60
 IDLE_S = 3600
 """This much more time passes in a round in which no worker has anything to do."""
 ADVICE_MAX = 5
-NO_REASON_TO_STAND = ("games_wasted", "games_worn_out", "lineage_mixed", "lineage_restarted", "lineage_shared")
+NO_REASON_TO_STAND = ("games_wasted", "games_worn_out", "lineage_mixed", "lineage_restarted")
 """Problems of loops that advance all the same. Their advice would hide a standstill."""
 
 
@@ -109,7 +109,7 @@ class World:
 
     async def _follow_advice(self, wait, status):
         loop = wait.loop
-        texts = await self._explanations(loop, status)
+        texts = await self._explanations(loop, status, is_last_look=wait.rounds > PATIENCE_ROUNDS)
         self._check_blame(loop, status, texts)
         for text in texts:
             if text not in wait.followed[-1:] or wait.rounds > PATIENCE_ROUNDS or status["state"] != "running":
@@ -125,13 +125,16 @@ class World:
             rule = "a loop stands still without advice" if texts else "a loop stands still without a reason"
             raise Violation(rule, f"{loop.id} ({loop.run.key}) is {status['state']} at {status.get('step')}: {texts}")
 
-    async def _explanations(self, loop, status):
+    async def _explanations(self, loop, status, *, is_last_look):
         """Return what the loop's status and the list of problems say about it."""
         problems = (await self.cluster.get("/problems"))["items"]
         for problem in problems:
             require(problem["kind"] != "check_failed", "a check for problems fails", problem["cause"])
         subjects = (loop.id, loop.run.key, (loop.run.source or loop.run).key)
         problems = [row for row in problems if row["subject"] in subjects and row["kind"] not in NO_REASON_TO_STAND]
+        if not is_last_look:
+            # Two trainers of one run usually both advance. But one's promotions can keep the other's gate from ending.
+            problems = [row for row in problems if row["kind"] != "lineage_shared"]
         texts = [f"{problem['cause']}; {problem['fix']}" for problem in problems]
         if status.get("why"):
             texts.append(status["why"])
