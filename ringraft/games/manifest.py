@@ -33,8 +33,9 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document, releases
-from ringraft.games.arguments import OPPONENT_TYPES
+from ringraft.games.arguments import GAMES_MAX, OPPONENT_TYPES
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
+from ringraft.games.item_sizes import BATCHES_PER_ITEM, item_games
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
 from ringraft.games.work_types import STAGE_NAMES
@@ -118,8 +119,15 @@ STAGE_FIELDS: Final = {
 }
 """The fields of every stage."""
 _OPPONENT: Final = Field(Boolean(), "With true, a warm command's line has an `opponent` from the loop's league.")
+_PARALLEL_GAMES: Final = Field(
+    Integer(1, GAMES_MAX),
+    f"How many games the command plays at once. Items then have {BATCHES_PER_ITEM} times as many. "
+    "A match without it takes self-play's, unless only self-play asks for a GPU.",
+    fix="write a number of games, as in 'parallel_games: 256'",
+)
 OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     "selfplay": {
+        "parallel_games": _PARALLEL_GAMES,
         "opponent": _OPPONENT,
         "data": Field(
             Array(String(256, 1), PATTERNS_MAX, 1),
@@ -130,9 +138,10 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     },
     "train": {"opponent": _OPPONENT},
     "match": {
+        "parallel_games": _PARALLEL_GAMES,
         "simulations": Field(
             _PARAMETER, "The parameter with a player's search budget, which `MODEL@800` overrides for one player."
-        )
+        ),
     },
     "tune": {
         "weights": Field(
@@ -245,6 +254,12 @@ class Stage:
     """For ``selfplay``: patterns of the files that go to trainings. Empty means all."""
     simulations: str | None = None
     """For ``match``: the parameter that ``MODEL@800`` overrides for one player. None if it takes no such agents."""
+    parallel_games: int | None = None
+    """For ``selfplay`` and ``match``: how many games the command plays at once, if game.yaml says so."""
+
+    @property
+    def asks_for_gpu(self) -> bool:
+        return "gpu" in (self.requirements or {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,6 +329,18 @@ class Manifest:
         return tuple(name for name in stages if "opponent" in self.stages[name].placeholders)
 
     @property
+    def parallel_games(self) -> dict[str, int]:
+        """The games that each stage plays at once, for the stages of which that is known.
+
+        A match usually runs the engine of self-play. On a CPU, that engine gains nothing from the batch of a GPU.
+        """
+        by_stage = {name: stage.parallel_games for name, stage in self.stages.items() if stage.parallel_games}
+        if "selfplay" in by_stage and "match" in self.stages:
+            if self.stages["match"].asks_for_gpu or not self.stages["selfplay"].asks_for_gpu:
+                by_stage.setdefault("match", by_stage["selfplay"])
+        return by_stage
+
+    @property
     def has_state(self) -> bool:
         """Whether each training leaves a directory to the next."""
         return "train" in self.stages and "state" in self.stages["train"].placeholders
@@ -345,6 +372,8 @@ def declaration_of(game: Manifest) -> Declaration:
         boards={name: board.params for name, board in game.boards.items()},
         gate=game.gate,
         weights=tune.weights if tune else None,
+        parallel_games=game.parallel_games,
+        item_games={stage: item_games(games) for stage, games in game.parallel_games.items()},
     )
 
 
@@ -441,6 +470,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         weights=tuple(map(float, fields["weights"])) if "weights" in fields else None,
         data=tuple(fields.get("data", ())),
         simulations=fields.get("simulations"),
+        parallel_games=fields.get("parallel_games"),
     )
 
 

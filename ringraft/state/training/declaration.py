@@ -44,6 +44,10 @@ class Declaration:
     """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
     weights: tuple[float, ...] | None = None
     """The vector that a search starts from, if the game has one."""
+    parallel_games: Mapping[str, int] = field(default_factory=dict)
+    """The games that ``selfplay`` and ``match`` play at once. A stage that does not say is left out."""
+    item_games: Mapping[str, int] = field(default_factory=dict)
+    """The games of a full item of those stages. It is stored, so that ``apply`` does not depend on the rule."""
 
 
 def encode(declaration: Declaration) -> bytes:

@@ -33,6 +33,7 @@ class Game:
     """The defaults of its loops, as pairs."""
     max_attempts: int | None = None
     timeout_s: int | None = None
+    parallel_games: int | None = None
     training_s: int = ITEM_S
     starts_with_random_network: bool = False
     """Whether a training without a model only writes one, in seconds."""
@@ -64,6 +65,8 @@ class Game:
             "loop": dict(self.loop),
         }
         stages = {stage: {"command": command, **limits} for stage, command in commands.items()}
+        if self.parallel_games:
+            stages["match" if self.trainer_plays else "selfplay"]["parallel_games"] = self.parallel_games
         return {name: value for name, value in fields.items() if value != {}} | stages
 
     def text(self):
@@ -82,6 +85,7 @@ DECLARED_TRAITS = {
     "loop": mostly((), (("max_lag", 1),), (("window_games", 8),)),
     "max_attempts": mostly(None, 1),
     "timeout_s": mostly(None, 3600),
+    "parallel_games": mostly(None, 3),
 }
 """The traits that game.yaml shows. A new version may change any of them."""
 PROGRAM_TRAITS = {
@@ -92,7 +96,7 @@ PROGRAM_TRAITS = {
 }
 assert DECLARED_TRAITS.keys() | PROGRAM_TRAITS.keys() == asdict(Game()).keys()
 
-FULLEST_GAME = Game(boards=("small",), loop=(("max_lag", 1),), max_attempts=1, timeout_s=3600)
+FULLEST_GAME = Game(boards=("small",), loop=(("max_lag", 1),), max_attempts=1, timeout_s=3600, parallel_games=3)
 """Its game.yaml has every field that is drawn."""
 IRRELEVANT_GAME_FIELDS = {
     "only the worker reads it": ("setup", "setup_files", "setup_secrets", "env", "warm", "data", "simulations"),
