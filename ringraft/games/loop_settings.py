@@ -340,7 +340,7 @@ class LoopSettings:
     league_share: float = setting(
         Field(
             Number(0, 1),
-            "The share of items whose `{opponent}` is from the pool. The others get the best model. "
+            "The share of items whose `{opponent}` is from the league. The others get the best model. "
             "Default: {default}.",
         ),
         default=0.4,
@@ -350,7 +350,7 @@ class LoopSettings:
         since=10,
     )
     league_size: int = setting(
-        Field(Integer(0, LEAGUE_SIZE_MAX), "The most earlier best models in the pool. Default: {default}."),
+        Field(Integer(0, LEAGUE_SIZE_MAX), "The most earlier best models in the league. Default: {default}."),
         default=8,
         traits=LEARNING,
         unused_in=(),
@@ -360,7 +360,7 @@ class LoopSettings:
     league: Sequence[str] | None = setting(
         Field(
             Array(MEMBER, NAMED_MEMBERS_MAX),
-            "Further members of the pool: fixed agents, single models, and runs, whose best model is followed.",
+            "Further members of the league: fixed agents, single models, and runs, whose best model is followed.",
             refers=True,
         ),
         default=None,

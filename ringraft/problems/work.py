@@ -20,7 +20,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
-from ringraft.state.training.runs import SELFPLAY
+from ringraft.state.training.timings import SELFPLAY
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 from ringraft.training.history.loops import run_or_id

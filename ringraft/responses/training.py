@@ -552,7 +552,7 @@ class Loop(Plan, LoopReport, LoopUsage):
     abandoned: NotRequired[list[GenerationRange]]
     """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
     league: NotRequired[list[LeagueRow] | None]
-    """The pool from which its items get ``{opponent}``, the best model first. Null without one, or at the end."""
+    """The league from which its items get ``{opponent}``, the best model first. Null without one, or at the end."""
     threshold: float
     """The ``scaled_score`` that passes the gate, where 0.5 is even. An entry's ``score`` is its points per game."""
     created_at: NotRequired[Time]

@@ -12,7 +12,7 @@ from ringraft.state.commands import Claim
 from ringraft.state.records import ACTIVE, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.runs import SELFPLAY
+from ringraft.state.training.timings import SELFPLAY
 
 SMALLEST_PART: Final = 0.25
 """A slower worker's items have at least this part of the usual games, because small batches waste a GPU."""
@@ -48,9 +48,9 @@ def _smaller_items(tables: Tables, worker: str) -> Iterator[tuple[str, int]]:
     for loop_id, loop in tables.loops.items():
         if loop.state != ACTIVE or loop.order is None or not loop.order.play.item_units:
             continue
-        usual = speeds.newest_runs(tables, loop.key, SELFPLAY)
-        own = speeds.runs_of(tables, worker, usual[-1].kind) if usual else []
-        if own and min(run.game_ms for run in own) >= speeds.SLOWER * speeds.game_ms(usual):
+        usual = speeds.newest_timings(tables, loop.key, SELFPLAY)
+        own = speeds.timings_of(tables, worker, usual[-1].kind) if usual else []
+        if own and min(timing.game_ms for timing in own) >= speeds.SLOWER * speeds.game_ms(usual):
             part = max(SMALLEST_PART, speeds.game_ms(usual) / speeds.game_ms(own))
             yield loop_id, max(1, int(part * loop.order.play.item_units))
 
@@ -60,13 +60,13 @@ def fastest_first(tables: Tables, work_id: str) -> Callable[[Claim], float] | No
     item = tables.item(work_id) if tables.stages else None
     if item is None or not is_of_loop(item.spec):
         return None
-    usual = speeds.newest_runs(tables, key_of(item.spec.new), SELFPLAY)
+    usual = speeds.newest_timings(tables, key_of(item.spec.new), SELFPLAY)
 
     def game_ms(claim: Claim) -> float:
         worker = claim.node_id.lower()
         if not speeds.plays(tables, worker):
             return 0  # It is there for trainings or matches.
-        own = speeds.runs_of(tables, worker, usual[-1].kind)
+        own = speeds.timings_of(tables, worker, usual[-1].kind)
         return speeds.game_ms(own) if own else math.inf
 
     return game_ms if usual else None

@@ -26,7 +26,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import is_awaited
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.loops import loop_of
-from ringraft.state.training.runs import SELFPLAY, Size, size_of
+from ringraft.state.training.timings import SELFPLAY, Size, size_of
 
 OVERDUE: Final = 1.5
 """An item is overdue when it has run this many times as long as the longest of its predecessors."""
@@ -141,7 +141,7 @@ def _patience(tables: Tables, item: Item, holder: str, worker: str) -> Patience:
     slowness = _slowness(tables, item, holder, worker)
     if slowness == 1:
         return Patience(0, max(HICCUP_MS, overdue_ms))
-    own_times_ms = speeds.times_ms(tables, speeds.runs_of(tables, worker, size_of(tables, item).kind), item)
+    own_times_ms = speeds.times_ms(tables, speeds.timings_of(tables, worker, size_of(tables, item).kind), item)
     copy_ms = median(own_times_ms or times_ms or [math.inf])
     return Patience((slowness - 1) * copy_ms, overdue_ms)
 
@@ -152,7 +152,7 @@ def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
     kind = size_of(tables, item).kind
     by_games = speeds.slowness(tables, variant, holder, worker)
     if item.spec.new.work_type == TRAINING and speeds.has_trained(tables, holder):
-        trainings, own_trainings = speeds.runs_of(tables, holder, kind), speeds.runs_of(tables, worker, kind)
+        trainings, own_trainings = speeds.timings_of(tables, holder, kind), speeds.timings_of(tables, worker, kind)
         if trainings and own_trainings:
             return speeds.compare(trainings, own_trainings)
         # A trainer's own trainings slow its games down.
@@ -210,6 +210,6 @@ def _time_to_finish_ms(tables: Tables, beaten: CopyRecord) -> float:
     if not speeds.predecessors(tables, item):
         return FIRST_RUN_MS
     hung_ms = hangs.hung_ms(tables, item, beaten.holder)
-    if not speeds.times_ms(tables, speeds.runs_of(tables, beaten.holder, size_of(tables, item).kind), item):
+    if not speeds.times_ms(tables, speeds.timings_of(tables, beaten.holder, size_of(tables, item).kind), item):
         return max(FIRST_RUN_MS, hung_ms)
     return hung_ms if beaten.was_first and beaten.work_type == SELFPLAY else 0

@@ -21,7 +21,7 @@ from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.runs import STAGES, Size, size_of
+from ringraft.state.training.timings import STAGES, Size, size_of
 
 HUNG: Final = 5
 HUNG_MS_MIN: Final = 60_000
@@ -81,12 +81,12 @@ def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
     usual_ms = speeds.usual_ms(tables, item)
     if usual_ms is None:
         return None
-    own_times_ms = speeds.times_ms(tables, speeds.runs_of(tables, worker, size_of(tables, item).kind), item)
+    own_times_ms = speeds.times_ms(tables, speeds.timings_of(tables, worker, size_of(tables, item).kind), item)
     return max(usual_ms, median(own_times_ms or [0]))
 
 
 def _usual_after_change(tables: Tables, item: Item) -> float | None:
-    times_ms = speeds.times_ms(tables, speeds.runs_of_stage(tables, item), item)
+    times_ms = speeds.times_ms(tables, speeds.timings_of_stage(tables, item), item)
     return CHANGE_FACTOR * max(times_ms) if times_ms else None
 
 
@@ -121,7 +121,8 @@ def hung_among(tables: Tables, items: Iterable[Item], log_ms: int) -> Iterator[I
 
 def _earliest_hung_ms(tables: Tables, item: Item) -> float:
     """A lower bound of ``hung_ms`` for all items of this one's stage, on any worker."""
-    return min((HUNG * run.took_ms for run in speeds.runs_of_stage(tables, item)), default=NEW_KIND_HUNG_MS_MIN)
+    timings = speeds.timings_of_stage(tables, item)
+    return min((HUNG * timing.took_ms for timing in timings), default=NEW_KIND_HUNG_MS_MIN)
 
 
 def hung_items(tables: Tables, log_ms: int) -> list[Item]:

@@ -26,7 +26,7 @@ def free_trainings(tables: Tables, log_ms: int) -> Iterator[FreeItem]:
 
 
 def _is_worth_waiting(tables: Tables, training: Item, trainer: str, log_ms: int) -> bool:
-    """A variant's items of other types are brief. Any other item may run for days."""
+    """Return whether a training stays reserved for its last worker: while that has only short items, or just had."""
     assert training.spec.retries is not None
     since_ms = training.spec.retries.since_log_ms
     if log_ms - since_ms >= WAIT_MS_MAX or not is_well(tables, training.spec.shape, trainer):

@@ -16,13 +16,13 @@ from collections.abc import Iterator, Mapping
 from statistics import fmean, harmonic_mean
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.speeds import newest_runs
+from ringraft.scheduling.speeds import newest_timings
 from ringraft.state.commands import SetLengths
 from ringraft.state.queue.scheduling.policy import weight_of
 from ringraft.state.records import ACTIVE, LENGTH_MAX, USUAL_LENGTH
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.runs import STAGES
+from ringraft.state.training.timings import STAGES
 
 NOISE: Final = 0.15
 """A length must change by more than this part to justify a log entry."""
@@ -65,7 +65,7 @@ def _measure_sources(tables: Tables) -> dict[tuple[str, str], dict[str, Competit
     sources: dict[tuple[str, str], dict[str, Competitor]] = defaultdict(dict)
 
     def add_if_timed(name: str, run_key: str, work_type: str, *, weight: int) -> None:
-        if timings := newest_runs(tables, run_key, work_type):
+        if timings := newest_timings(tables, run_key, work_type):
             item_time = fmean(timing.took_ms * timing.share for timing in timings)
             sources[work_type, timings[-1].variant][name] = Competitor(item_time, weight)
 

@@ -1,4 +1,4 @@
-"""What the recorded runs (``state.training.runs``) say: how long an item should take, and which worker is slower.
+"""What ``state.training.timings`` says: how long an item should take, and which worker is slower.
 
 Workers are compared by self-play, whose items are alike. Node ids are in lower case.
 """
@@ -12,17 +12,17 @@ from typing import Final, NamedTuple
 
 from ringraft.state.legacy import speeds as legacy_speeds
 from ringraft.state.matching import WHOLE_GPU
-from ringraft.state.records import Grant, Item, Run, RunEnd
+from ringraft.state.records import Grant, Item, Timing, TimingEnd
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
-from ringraft.state.training.runs import SELFPLAY, size_of
+from ringraft.state.training.timings import SELFPLAY, size_of
 
 SLOWER: Final = 1.5
-"""A worker is slower than another if its recent runs took this many times as long on average."""
+"""A worker is slower than another if its recent items took this many times as long on average."""
 SLOWER_AT_FIRST: Final = 2
-RUNS_MIN: Final = 4
-"""The same while either has fewer runs than this, because equal workers' single runs differ too."""
+TIMINGS_MIN: Final = 4
+"""The same while either has fewer timings than this, because equal workers' single timings differ too."""
 WORKERS_SAMPLED: Final = 8
 """So many workers stand for the rest of the fleet."""
 HOUR_MS: Final = 3_600_000
@@ -32,46 +32,46 @@ def ran_ms(grant: Grant, log_ms: int) -> int:
     return 0 if grant.started_log_ms is None else log_ms - grant.started_log_ms
 
 
-def runs_of(tables: Tables, node_id: str, kind: int) -> list[Run]:
-    """A worker's newest runs of one kind."""
+def timings_of(tables: Tables, node_id: str, kind: int) -> list[Timing]:
+    """A worker's newest timings of one kind."""
     record = tables.paces.get(node_id)
-    return [] if record is None else [run for run in record.runs if run.kind == kind]
+    return [] if record is None else [timing for timing in record.runs if timing.kind == kind]
 
 
 def has_trained(tables: Tables, node_id: str) -> bool:
     record = tables.paces.get(node_id)
-    return record is not None and any(run.work_type == TRAINING for run in record.runs)
+    return record is not None and any(timing.work_type == TRAINING for timing in record.runs)
 
 
-def self_play_of(tables: Tables, node_id: str, variant: str | None = None) -> list[Run]:
-    """A worker's newest runs of self-play, of one variant or of all. The last is the newest."""
+def self_play_of(tables: Tables, node_id: str, variant: str | None = None) -> list[Timing]:
+    """A worker's newest timings of self-play, of one variant or of all. The last is the newest."""
     record = tables.paces.get(node_id)
-    runs = () if record is None else record.runs
-    return [run for run in runs if run.work_type == SELFPLAY and variant in (None, run.variant)]
+    timings = () if record is None else record.runs
+    return [timing for timing in timings if timing.work_type == SELFPLAY and variant in (None, timing.variant)]
 
 
-def newest_runs(tables: Tables, key: str, work_type: str) -> list[Run]:
-    """The runs of the kind that a variant's or an experiment's stage completed last."""
+def newest_timings(tables: Tables, key: str, work_type: str) -> list[Timing]:
+    """Return the timings of the kind that a run's stage completed last."""
     stage = tables.stages.get((key, work_type))
-    return [] if stage is None else [run for run in stage.runs if run.kind == stage.runs[-1].kind]
+    return [] if stage is None else [timing for timing in stage.runs if timing.kind == stage.runs[-1].kind]
 
 
-def runs_of_stage(tables: Tables, item: Item) -> Sequence[Run]:
-    """The runs that completed the newest items of this one's stage, of any kind and on any worker."""
+def timings_of_stage(tables: Tables, item: Item) -> Sequence[Timing]:
+    """Return the timings of the newest items of this one's stage, of any kind and on any worker."""
     stage = tables.stages.get((key_of(item.spec.new), item.spec.new.work_type))
     return () if stage is None else stage.runs
 
 
-def predecessors(tables: Tables, item: Item) -> list[Run]:
-    """The runs that completed the newest items like this one, on any worker."""
+def predecessors(tables: Tables, item: Item) -> list[Timing]:
+    """Return the timings of the newest items like this one, on any worker."""
     kind = size_of(tables, item).kind
-    return [run for run in runs_of_stage(tables, item) if run.kind == kind]
+    return [timing for timing in timings_of_stage(tables, item) if timing.kind == kind]
 
 
-def times_ms(tables: Tables, runs: Sequence[Run], item: Item) -> list[float]:
-    """How long each finished run would have taken for this item. Fewer games may save nothing, as starts take time."""
+def times_ms(tables: Tables, timings: Sequence[Timing], item: Item) -> list[float]:
+    """Return this item's time by each finished timing. Fewer games may save nothing, as starts take time."""
     games = size_of(tables, item).games
-    return [run.game_ms * max(games, run.games) for run in runs if run.end is not RunEnd.STOPPED]
+    return [timing.game_ms * max(games, timing.games) for timing in timings if timing.end is not TimingEnd.STOPPED]
 
 
 def usual_ms(tables: Tables, item: Item) -> float | None:
@@ -80,8 +80,8 @@ def usual_ms(tables: Tables, item: Item) -> float | None:
     return median(times) if times else None
 
 
-def game_ms(runs: Sequence[Run]) -> float:
-    return median(run.game_ms for run in runs)
+def game_ms(timings: Sequence[Timing]) -> float:
+    return median(timing.game_ms for timing in timings)
 
 
 def plays(tables: Tables, node_id: str) -> bool:
@@ -90,14 +90,14 @@ def plays(tables: Tables, node_id: str) -> bool:
     return node is None or node.work_types is None or SELFPLAY in node.work_types
 
 
-def compare(runs: Sequence[Run], others: Sequence[Run]) -> float:
-    """How many times as long ``runs`` took as ``others``; 1 unless they are clearly slower.
+def compare(timings: Sequence[Timing], others: Sequence[Timing]) -> float:
+    """How many times as long ``timings`` took as ``others``; 1 unless they are clearly slower.
 
-    With the geometric mean, one run that stalled or was lucky does not hide a difference.
+    With the geometric mean, one item that stalled or was lucky does not hide a difference.
     """
-    ratio = geometric_mean([run.game_ms for run in runs]) / geometric_mean([run.game_ms for run in others])
-    ratio = round(ratio, 6)  # Logarithms leave a ratio such as 2 inexact.
-    least = SLOWER if min(len(runs), len(others)) >= RUNS_MIN else SLOWER_AT_FIRST
+    own_ms, others_ms = (geometric_mean(timing.game_ms for timing in side) for side in (timings, others))
+    ratio = round(own_ms / others_ms, 6)  # Logarithms leave a ratio such as 2 inexact.
+    least = SLOWER if min(len(timings), len(others)) >= TIMINGS_MIN else SLOWER_AT_FIRST
     return ratio if ratio >= least else 1
 
 
@@ -110,12 +110,12 @@ def slowness(tables: Tables, variant: str, node_id: str, other: str) -> float:
     others = self_play_of(tables, other, variant)
     if others and not own and plays(tables, node_id):
         return SLOWER
-    own_kinds = {run.kind for run in own}
-    for run in reversed(others):
-        if run.kind in own_kinds:
-            ratio = compare(runs_of(tables, node_id, run.kind), runs_of(tables, other, run.kind))
+    own_kinds = {timing.kind for timing in own}
+    for timing in reversed(others):
+        if timing.kind in own_kinds:
+            ratio = compare(timings_of(tables, node_id, timing.kind), timings_of(tables, other, timing.kind))
             is_doubtful = 1 < ratio < SLOWER_AT_FIRST
-            return 1 if is_doubtful and _are_both_usual(tables, run.kind, node_id, other) else ratio
+            return 1 if is_doubtful and _are_both_usual(tables, timing.kind, node_id, other) else ratio
     return 1
 
 
@@ -124,11 +124,12 @@ def _are_both_usual(tables: Tables, kind: int, slower: str, faster: str) -> bool
 
     Fifty equal workers make over a thousand pairs, and some of those differ by chance.
     """
-    rest = (runs_of(tables, name, kind) for name in tables.paces if name not in (slower, faster))
-    usual = [run for runs in islice(filter(None, rest), WORKERS_SAMPLED) for run in runs]
+    rest = (timings_of(tables, name, kind) for name in tables.paces if name not in (slower, faster))
+    usual = [timing for timings in islice(filter(None, rest), WORKERS_SAMPLED) for timing in timings]
     if not usual:
         return False
-    return compare(runs_of(tables, slower, kind), usual) == 1 and compare(usual, runs_of(tables, faster, kind)) == 1
+    is_slower_usual = compare(timings_of(tables, slower, kind), usual) == 1
+    return is_slower_usual and compare(usual, timings_of(tables, faster, kind)) == 1
 
 
 def is_slower(tables: Tables, variant: str, node_id: str, other: str) -> bool:
@@ -136,11 +137,11 @@ def is_slower(tables: Tables, variant: str, node_id: str, other: str) -> bool:
 
 
 def keeps_being_late(tables: Tables, node_id: str) -> bool:
-    """Whether the node's last two runs of self-play were beaten. Once can be chance."""
-    runs = sorted(self_play_of(tables, node_id.lower()), key=lambda run: run.ended_log_ms)
-    if not runs:
+    """Whether the node's last two self-play items were beaten. Once can be chance."""
+    timings = sorted(self_play_of(tables, node_id.lower()), key=lambda timing: timing.ended_log_ms)
+    if not timings:
         return legacy_speeds.keeps_being_late(tables, node_id)
-    return len(runs) > 1 and all(run.end is not RunEnd.FINISHED for run in runs[-2:])
+    return len(timings) > 1 and all(timing.end is not TimingEnd.FINISHED for timing in timings[-2:])
 
 
 class Rate(NamedTuple):
@@ -150,12 +151,12 @@ class Rate(NamedTuple):
 
 def games_per_dollar(tables: Tables, node_id: str, price_micros: int | None) -> Rate | None:
     """The games that a dollar buys if the node plays only what it played last; None if unknown."""
-    runs = self_play_of(tables, node_id)
-    if not runs or not price_micros:
+    timings = self_play_of(tables, node_id)
+    if not timings or not price_micros:
         return None
-    newest = runs[-1]
+    newest = timings[-1]
     at_once = WHOLE_GPU // newest.share
-    per_hour = at_once * HOUR_MS / game_ms(runs_of(tables, node_id, newest.kind))
+    per_hour = at_once * HOUR_MS / game_ms(timings_of(tables, node_id, newest.kind))
     return Rate(newest.kind, per_hour / (price_micros / 1e6))
 
 

@@ -9,7 +9,7 @@ from ringraft.problems.work import hung_items
 from ringraft.scheduling import hangs
 from ringraft.state import commands as ops
 from ringraft.state.model import WorkState
-from ringraft.state.training.runs import STAGES, size_of
+from ringraft.state.training.timings import STAGES, size_of
 from tests.scheduling.leader import HEX, ITEM_MS, measured
 from tests.state.support import code, restored
 from tests.wording import Naming

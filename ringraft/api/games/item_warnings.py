@@ -106,10 +106,9 @@ def _nearest_type(work_type: str, offered: frozenset[str]) -> str | None:
 
 def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
     """Warn if an item names no training files or players, and the cluster has no games or models to default to."""
-    known = tables.configs.get(key)
     if work_type == "training" and "files" not in config and not has_games(tables, key):
         return [Fault("/config", NO_GAMES.format(key), "unsatisfiable")]
-    has_model = key in tables.lineages or bool(known and known.model)
+    has_model = key in tables.lineages or bool(tables.best_model(key))
     if work_type in PLAYERS_FIELD and PLAYERS_FIELD[work_type] not in config and not has_model:
         return [Fault("/config", NO_MODEL.format(key), "unsatisfiable")]
     return []

@@ -42,7 +42,7 @@ def of_item(tables: Tables, work_id: str) -> list[str]:
 
 def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *, takes_best: bool = True) -> list[str]:
     """For a loop or a training campaign that was just started. ``config`` may name the model that it starts from."""
-    found, best = [], tables.configs[key].model if key in tables.configs else b""
+    found, best = [], tables.best_model(key)
     if others := _names([one for one in trainers_of(tables, key) if one.lower() != name.lower()]):
         shared = "its trainer's state, its games" if _uses_state(tables, key) else "its games"
         found.append(

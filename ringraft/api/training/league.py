@@ -58,7 +58,7 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
         return _kept(tables, name, bytes.fromhex(found))
     followed = model_names.key_of(tables, name, variant)
     if followed == key:
-        raise UnknownModel(f"{shown(name)} is this loop's own run, whose models are in its pool already; leave it out")
+        raise UnknownModel(f"{shown(name)} is this loop's own run, whose models its league has already; leave it out")
     if followed is not None:
         _check_variant(name, followed, variant)
         return followed

@@ -59,7 +59,7 @@ async def promote(call: Call) -> Promoted:
             raise problem_from_faults(faults)
     done = cast(Promoted, await commit_verb(call, PROMOTE))
     tables = call.node.replica.machine.tables
-    best = tables.configs[done["config"]].model if done["config"] in tables.configs else b""
+    best = tables.best_model(done["config"])
     return {**done, "warnings": lineage_warnings.of_promotion(tables, done["config"], best)}
 
 

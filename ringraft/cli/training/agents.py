@@ -78,4 +78,4 @@ LEAGUE: Final = Rows(
         "GAMES#": lambda member: member["games"] or None,
     },
 )
-"""The pool of opponents in ``loop status``."""
+"""The league in ``loop status``."""

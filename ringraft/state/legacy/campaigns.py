@@ -13,7 +13,8 @@ from ringraft.state.model import NewItem
 from ringraft.state.queue.records import ClassKey
 from ringraft.state.queue.scheduling.fair_share import ClassQueue
 from ringraft.state.training.campaign_claim import CampaignItemFactory, CampaignQueue
-from ringraft.state.training.campaign_items import best_model, item_with_config
+from ringraft.state.training.campaign_items import item_with_config
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import with_game
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
 
@@ -43,7 +44,7 @@ class FactoryOfVersion6(CampaignItemFactory):
             config["files"] = [file.hex() for file in tally.files]
         elif not self._is_one_unit_per_item(order):
             config[order.unit] = units
-        if order.takes_best and (model := best_model(self._tables, order)) is not None:
+        if order.takes_best and (model := self._tables.best_model(key_of(order))):
             config["model"] = model.hex()
         return with_game(self._tables, item_with_config(self._tables, order, config))
 

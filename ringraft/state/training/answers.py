@@ -15,7 +15,7 @@ from ringraft.state.queue.records import Item, ShapeKey
 from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
-from ringraft.state.training import runs
+from ringraft.state.training import timings
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
@@ -51,7 +51,7 @@ class Answers(TrainingTables):
     state_holder = state_holder
     has_lost_state = has_lost_state
     charge_copies = cost.charge_copies
-    time_beaten = runs.time_beaten
+    time_beaten = timings.time_beaten
 
     def bound(self, new: NewItem) -> NewItem:
         if self.games:

@@ -63,7 +63,7 @@ def _config_of(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord,
         config.setdefault("first_game", _games_handed_out(order, tally, config))
     if order.takes_best:
         has_gate = config.get("judge", {}) is not None
-        model = best_model(tables, order) if has_gate else _model_without_gate(tables, order)
+        model = (tables.best_model(key_of(order)) or None) if has_gate else _model_without_gate(tables, order)
         if model is not None:
             config["model"] = model.hex()
     loop = tables.loops.get(order.loop)
@@ -87,21 +87,13 @@ def _games_handed_out(order: CampaignOrder, tally: TallyRecord, config: dict[str
     return tally.minted
 
 
-def best_model(tables: TrainingTables, order: CampaignOrder) -> bytes | None:
-    """Return the model that was promoted last in the campaign's run, if any."""
-    promoted = tables.configs.get(key_of(order))
-    if promoted is None or not promoted.model:
-        return None
-    return promoted.model
-
-
 def _model_without_gate(tables: TrainingTables, order: CampaignOrder) -> bytes | None:
     """Return the model for a campaign whose ``judge`` is null, and which therefore promotes none.
 
     Each training goes on from the newest model, unless something else has promoted one. A rollback does not count: its
     model is where trainings go on from, and not where each one starts.
     """
-    key, best = key_of(order), best_model(tables, order)
+    key, best = key_of(order), tables.best_model(key_of(order)) or None
     if best is not None and not _is_model_of_last_rollback(tables, key, best):
         return best
     lineage = tables.lineages.get(key)

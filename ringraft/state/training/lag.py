@@ -109,7 +109,7 @@ def _games_since_old_one(tables: TrainingTables, key: str, models: set[bytes], w
 def window_within(tables: TrainingTables, key: str, size: WindowSize, max_lag: int) -> Window:
     """Return the window that a loop's training from the run's best model would get now."""
     dataset = games_of(tables, key)
-    best = tables.configs[key].model if key in tables.configs else b""
+    best = tables.best_model(key)
     if tables.version < USABLE_SINCE:
         return fresh_part(tables, dataset, window_of(tables, dataset, size), _fresh_models(tables, key, best, max_lag))
     return fresh_window(tables, dataset, _rules(tables, key, best, max_lag), size)
@@ -157,7 +157,7 @@ def model_to_train(tables: TrainingTables, loop: LoopRecord) -> bytes:
     opening = unpacked_map(loop.order.opening).get("training", {}) if loop.has_opening else {}
     if "model" in opening:
         return sha256_of(opening["model"]) or b""
-    return tables.configs[loop.key].model if loop.key in tables.configs else b""
+    return tables.best_model(loop.key)
 
 
 def is_aging(tables: TrainingTables, loop: LoopRecord, selfplay: Item) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
 from ringraft.state.cluster.records import ClusterTables
 from ringraft.state.model import (
@@ -509,7 +509,7 @@ class Run:
     work_type: str
     kind: int
     games: int
-    """``runs.Size`` explains both."""
+    """``timings.Size`` explains both."""
     took_ms: int
     share: int
     """The part of its machine that it held, in billionths."""
@@ -521,9 +521,14 @@ class Run:
         return self.took_ms / self.games
 
 
+Timing: TypeAlias = Run
+TimingEnd: TypeAlias = RunEnd
+"""The code's names for these two. The released schemas fix the stored ones, and the fields called ``runs``."""
+
+
 @stored("stage", key=lambda one: (one.key, one.work_type), since=9)
 class StageRecord(Stored):
-    """The newest runs that completed a variant's or an experiment's items of one work type, on any worker."""
+    """The timings of a run's newest items of one work type, on any worker."""
 
     key: str
     work_type: str
@@ -542,7 +547,7 @@ class PaceRecord(Stored):
     late: Annotated[tuple[tuple[str, int, int], ...], Since(8)] = ()
     """In version 8: (class_key, until which log time it counts as slow, how often in a row it was found late)."""
     runs: Annotated[tuple[Run, ...], Since(9)] = ()
-    """Its newest runs of each kind. The last one is the newest of all."""
+    """Its newest timings of each kind. The last one is the newest of all."""
 
 
 @stored("held")
@@ -1107,6 +1112,10 @@ class TrainingTables(ScheduleTables, ClusterTables):
         super().__init__(version)
         self.filters: dict[str, Any] = {}
         """The cached ``exclusions.Filter`` of each dataset. They are not replicated."""
+
+    def best_model(self, key: str) -> bytes:
+        """Return the SHA-256 of a run's best model, or no bytes if it has none."""
+        return self.configs[key].model if key in self.configs else b""
 
     def forget_matches(self) -> None:
         super().forget_matches()

@@ -21,7 +21,7 @@ AGENTS_MAX: Final = 64
 
 
 def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
-    """Return None until one of the run's models has played. This takes long, so call it in a thread."""
+    """Return what the safeguards need of the run's ratings, or None if it has none. It is slow: use a thread."""
     start = protection.accepted_generation(tables, key)
     rated = _rated_since(tables, key, line, start)
     if not rated or key not in tables.configs:

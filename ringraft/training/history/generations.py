@@ -48,7 +48,7 @@ def abandoned_view(tables: Tables, key: str) -> list[GenerationRange]:
 
 
 def branches_view(tables: Tables, key: str) -> Branches:
-    best = tables.configs[key].model if key in tables.configs else b""
+    best = tables.best_model(key)
     parent, own = generations.ancestry_of(tables, key).forked_from, tables.datasets.get(key)
     forks = ((name, one.forked_from) for name, one in tables.ancestries.items() if one.forked_from is not None)
     return {

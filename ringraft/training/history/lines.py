@@ -131,7 +131,7 @@ class Verdicts:
 
     async def of(self, tables: Tables, key: str) -> Verdict:
         """Raises ArchiveBusy, TimeoutError."""
-        best = tables.configs[key].model if key in tables.configs else b""
+        best = tables.best_model(key)
         name, now_ms = (key, best, fall_of(tables, key)), tables.log_ms
         self._known = {other: one for other, one in self._known.items() if now_ms < one[1]}
         if name in self._known:

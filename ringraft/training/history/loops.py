@@ -87,7 +87,7 @@ def first_generation_of(record: LoopRecord) -> int:
 
 
 def best_of(tables: Tables, key: str) -> str | None:
-    return (tables.configs[key].model.hex() or None) if key in tables.configs else None
+    return tables.best_model(key).hex() or None
 
 
 def always_listed(tables: Tables) -> tuple[dict[str, LoopRecord], list[LoopRecord]]:
@@ -107,7 +107,7 @@ def always_listed(tables: Tables) -> tuple[dict[str, LoopRecord], list[LoopRecor
 
 
 def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | None, league: League | None) -> Loop:
-    """``stuck`` is why no worker can run one of its stages, and ``league`` the pool that its next item would get."""
+    """``stuck`` is why no worker can run one of its stages, and ``league`` the league that its next item would get."""
     usage, has_failed = tables.loop_usage[record.loop_id], record.state == FAILED
     settings = settings_of(record)
     report = _endless_report(tables, record) if record.order else cast(LoopReport, _step_report(record, lookup))

@@ -18,7 +18,7 @@ from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.datasets import games_of, key_of, newest_first, source_of, span_of
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.loops import campaign_id, game_version, live_items, purpose_of
-from ringraft.state.training.runs import SELFPLAY
+from ringraft.state.training.timings import SELFPLAY
 from ringraft.training.history.loops import run_or_id, settings_of
 
 STALL_FACTOR: Final = 5

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 Earlier = Sequence[tuple[int, str]]
-"""Former best models with their numbers, oldest first."""
+"""Former best models, oldest first, each with the number of its promotion."""
 
 
 @dataclass(frozen=True, slots=True)

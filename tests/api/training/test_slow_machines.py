@@ -14,7 +14,7 @@ from ringraft.state.commands import Claim, Tick
 from ringraft.state.model import Command, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.time import is_leased_as
-from ringraft.state.training.runs import STAGES
+from ringraft.state.training.timings import STAGES
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, ok
 from tests.api.training.test_games import upload

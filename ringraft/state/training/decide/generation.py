@@ -231,8 +231,8 @@ def awaiting_recall(tables: TrainingTables, at: EntryContext) -> Decision:
 
 def recall_basis(tables: TrainingTables, key: str) -> bytes:
     """What changes when a key gets another model."""
-    lineage, best = tables.lineages.get(key), tables.configs.get(key)
-    return (lineage.models[-1] if lineage else b"") + (best.model if best else b"")
+    lineage = tables.lineages.get(key)
+    return (lineage.models[-1] if lineage else b"") + tables.best_model(key)
 
 
 @decides(ops.RecallGenerations)

@@ -20,7 +20,7 @@ from ringraft.state.training.records import Failures, League, LeagueRecord, Memb
 def set_league(tables: TrainingTables, op: ops.SetLeague, at: EntryContext) -> Decision | Rejected:
     loop = tables.loops.get(op.loop_id)
     if loop is None or op.revision != loops.revision_of(tables, loop.key, loop):
-        return Rejected("conflict", "the run has changed since this pool was chosen")
+        return Rejected("conflict", "the run has changed since this league was chosen")
     known = tables.leagues.get(op.loop_id)
     record = None
     if op.league is not None:

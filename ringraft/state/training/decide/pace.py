@@ -10,7 +10,7 @@ from ringraft.state.model import COMPLETED, Done
 from ringraft.state.payloads import unpacked
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item, is_of_loop
-from ringraft.state.training import runs
+from ringraft.state.training import timings
 from ringraft.state.training.records import PaceRecord, TrainingTables
 from ringraft.state.training.results import wants_more_games
 
@@ -66,7 +66,7 @@ def _with_pace(tables: TrainingTables, record: PaceRecord, item: Item, took_us: 
 def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[Item]:
     """The items of campaigns and loops that have just completed, if their last run did all of their work."""
     items = []
-    for old, new in changes if tables.version >= runs.RUNS_SINCE else ():
+    for old, new in changes if tables.version >= timings.TIMINGS_SINCE else ():
         if new.state is not COMPLETED or new.end is None or old is None or old.end is not None:
             continue
         if new.spec.minted is None and not is_of_loop(new.spec):
@@ -78,4 +78,4 @@ def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[Pendin
 
 
 def follow_run(tables: TrainingTables, item: Item, at: EntryContext) -> Decision:
-    return Decision(Done({}), records=runs.time_completed(tables, item, at))
+    return Decision(Done({}), records=timings.time_completed(tables, item, at))

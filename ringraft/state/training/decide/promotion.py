@@ -98,8 +98,7 @@ def promoted(tables: TrainingTables, item: Item, result: bytes | None, at: Entry
         return None
     model, over = given
     class_key = key_of(item.spec.new)
-    known = tables.configs.get(class_key)
-    if over != (b"" if known is None else known.model):
+    if over != tables.best_model(class_key):
         message = f"another model of {class_key} was promoted meanwhile: the next attempt evaluates against it"
         return Rejected("conflict", message)
     return promote_in(tables, class_key, model, item.spec.work_id, at)

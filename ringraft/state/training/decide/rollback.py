@@ -223,7 +223,7 @@ def _answer(
     cancelled: dict[str, int],
 ) -> dict[str, Any]:
     key = target.key
-    best = tables.configs[key].model if key in tables.configs else b""
+    best = tables.best_model(key)
     excluded = sorted(one.selection.generations for one in rules if one.why == WHY and one.selection.generations)
     if tables.version >= EXACT_SINCE:
         excluded = list(dict.fromkeys(excluded))

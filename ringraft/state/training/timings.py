@@ -1,4 +1,4 @@
-"""Records how long the newest runs of loops' and campaigns' stages took, by stage and by worker.
+"""Records *timings*: how long the newest items of loops and campaigns took, by stage and by worker.
 
 These are plain facts, which are in the state so that a new leader has them. ``ringraft.scheduling`` draws the
 conclusions.
@@ -21,14 +21,14 @@ from ringraft.state.queue.records import CopyRecord, Grant, Item
 from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.league import LEAGUES_SINCE
-from ringraft.state.training.records import PaceRecord, Run, RunEnd, StageRecord, TrainingTables
+from ringraft.state.training.records import PaceRecord, StageRecord, Timing, TimingEnd, TrainingTables
 
-RUNS_SINCE = 9
+TIMINGS_SINCE = 9
 SELFPLAY = "selfplay"
 STAGES = (TRAINING, "evaluation", SELFPLAY)
-WORKER_RUNS_MAX = 5
-STAGE_RUNS_MAX = 16
-"""The runs of one kind that are kept for a worker, and for a stage."""
+WORKER_TIMINGS_MAX = 5
+STAGE_TIMINGS_MAX = 16
+"""The timings of one kind that are kept for a worker, and for a stage."""
 KINDS_MAX = 12
 """The kinds in one record. The one that ran longest ago makes room."""
 STAGES_MAX = 768
@@ -39,7 +39,7 @@ class Size(NamedTuple):
     """How much work an item is."""
 
     kind: int
-    """A hash of what decides the cost of a game. Only runs of one kind can be compared."""
+    """A hash of what decides the cost of a game. Only timings of one kind can be compared."""
     games: int
     """The games that it plays or trains on; at least 1."""
 
@@ -83,7 +83,7 @@ def _size_in_config(
 
 
 def _without_model(player: object) -> str:
-    """An agent's name, or only a model's search budget, because a run's models cost the same."""
+    """An agent's name, or only a model's search budget, because a timing's models cost the same."""
     name, _, budget = str(player).partition("@")
     return f"@{budget}" if sha256_of(name) else str(player)
 
@@ -93,15 +93,15 @@ def _hashed(*parts: object) -> int:
 
 
 def time_completed(tables: TrainingTables, item: Item, at: EntryContext) -> dict[RecordId, Any]:
-    """Record the run that has completed an item, for its worker and for its stage."""
+    """Return the records of a completed item's timing, for its worker and for its stage."""
     assert item.grant is not None
-    run = _run_of(tables, item, item.grant, RunEnd.FINISHED, at)
-    if run is None:
+    timing = _timing_of(tables, item, item.grant, TimingEnd.FINISHED, at)
+    if timing is None:
         return {}
-    records = _for_worker(tables, item.grant.node_id, run)
-    name = (key_of(item.spec.new), run.work_type)
+    records = _for_worker(tables, item.grant.node_id, timing)
+    name = (key_of(item.spec.new), timing.work_type)
     stage = tables.stages.get(name) or StageRecord(*name, runs=())
-    records["stage", name] = replace(stage, runs=_with_run(stage.runs, run, STAGE_RUNS_MAX))
+    records["stage", name] = replace(stage, runs=_with_timing(stage.runs, timing, STAGE_TIMINGS_MAX))
     if name not in tables.stages and len(tables.stages) >= STAGES_MAX:
         _, oldest = min((other.runs[-1].ended_log_ms, key) for key, other in tables.stages.items())
         records["stage", oldest] = None
@@ -111,18 +111,18 @@ def time_completed(tables: TrainingTables, item: Item, at: EntryContext) -> dict
 def time_beaten(
     tables: TrainingTables, copy: CopyRecord, at: EntryContext, *, has_finished: bool
 ) -> dict[RecordId, Any]:
-    """Record a run whose result did not count, only for its worker."""
+    """Return the record of a beaten copy's timing, which counts only for its worker."""
     item = tables.items.get(copy.id)
     if item is None or item.spec.seq != copy.seq or copy.resumed_wall_ms is not None:
         return {}
-    end = RunEnd.STOPPED
+    end = TimingEnd.STOPPED
     if has_finished:
-        end = RunEnd.OVERTAKEN if copy.was_first else RunEnd.FINISHED
-    run = _run_of(tables, item, copy.grant, end, at)
-    return {} if run is None else _for_worker(tables, copy.grant.node_id, run)
+        end = TimingEnd.OVERTAKEN if copy.was_first else TimingEnd.FINISHED
+    timing = _timing_of(tables, item, copy.grant, end, at)
+    return {} if timing is None else _for_worker(tables, copy.grant.node_id, timing)
 
 
-def _run_of(tables: TrainingTables, item: Item, grant: Grant, end: RunEnd, at: EntryContext) -> Run | None:
+def _timing_of(tables: TrainingTables, item: Item, grant: Grant, end: TimingEnd, at: EntryContext) -> Timing | None:
     new = item.spec.new
     if grant.started_log_ms is None or new.work_type not in STAGES or not new.class_key:
         return None
@@ -130,21 +130,21 @@ def _run_of(tables: TrainingTables, item: Item, grant: Grant, end: RunEnd, at: E
     share = WHOLE_GPU if node is None else share_of(new.requirements, node.capabilities, node.slots)
     kind, games = size_of(tables, item)
     took_ms = max(1, at.log_ms - grant.started_log_ms)
-    return Run(new.class_key, new.work_type, kind, games, took_ms, max(1, share), at.log_ms, end)
+    return Timing(new.class_key, new.work_type, kind, games, took_ms, max(1, share), at.log_ms, end)
 
 
-def _for_worker(tables: TrainingTables, node_id: str, run: Run) -> dict[RecordId, Any]:
+def _for_worker(tables: TrainingTables, node_id: str, timing: Timing) -> dict[RecordId, Any]:
     known = tables.paces.get(node_id.lower())
     if known is None and len(tables.paces) >= tables.limits.nodes_max:
         return {}
     record = known or PaceRecord(node_id, ())
-    runs = _with_run(record.runs, run, WORKER_RUNS_MAX)
-    return {("pace", node_id.lower()): replace(record, runs=runs, times=(), late=())}
+    timings = _with_timing(record.runs, timing, WORKER_TIMINGS_MAX)
+    return {("pace", node_id.lower()): replace(record, runs=timings, times=(), late=())}
 
 
-def _with_run(runs: tuple[Run, ...], new: Run, alike_max: int) -> tuple[Run, ...]:
-    """Add a run. Runs of one kind stay together, and the kind that ran last comes last."""
-    other_kinds = list(dict.fromkeys(run.kind for run in runs if run.kind != new.kind))[1 - KINDS_MAX :]
-    others = [run for run in runs if run.kind in other_kinds]
-    alike = [run for run in runs if run.kind == new.kind]
+def _with_timing(timings: tuple[Timing, ...], new: Timing, alike_max: int) -> tuple[Timing, ...]:
+    """Return the timings with a new one. Those of one kind stay together, and its kind comes last."""
+    other_kinds = list(dict.fromkeys(timing.kind for timing in timings if timing.kind != new.kind))[1 - KINDS_MAX :]
+    others = [timing for timing in timings if timing.kind in other_kinds]
+    alike = [timing for timing in timings if timing.kind == new.kind]
     return (*others, *alike[1 - alike_max :], new)
