@@ -74,8 +74,13 @@ SPRT_FIELDS: Final[Mapping[str, Field]] = {
         "The most games against one opponent. "
         f"Default: as many as `alpha` and `beta` need, from {DEFAULT_GAMES_MIN} to {DEFAULT_GAMES_MAX:,}.",
     ),
-    "games_per_round": Field(Integer(1, GAMES_MAX), f"Games per opponent in each round. Default: {GAMES_PER_ROUND}."),
-    "games_per_item": Field(Integer(1, GAMES_MAX), f"Games per item. Default: {GAMES_PER_ITEM}.", refers=True),
+    "games_per_round": Field(
+        Integer(1, GAMES_MAX),
+        f"Games per opponent in each round. Default: {GAMES_PER_ROUND}, or `parallel_games` if more.",
+    ),
+    "games_per_item": Field(
+        Integer(1, GAMES_MAX), f"Games per item. Default: {GAMES_PER_ITEM}, or more with `parallel_games`.", refers=True
+    ),
     "simulations": Field(
         Integer(1, SIMULATIONS_MAX),
         f"Simulations per move for a model not written as MODEL@SIMULATIONS. Default: {SIMULATIONS}.",

@@ -152,7 +152,10 @@ class LoopSettings:
         summary=Summary("how many generations to train"),
     )
     num_games: int = setting(
-        Field(Integer(1, GENERATION_GAMES_MAX), "Self-play games per generation. Default: {default}."),
+        Field(
+            Integer(1, GENERATION_GAMES_MAX),
+            "Self-play games per generation. Default: {default}, or eight items if self-play has `parallel_games`.",
+        ),
         default=200,
         traits=LEARNING,
         unused_in=(),
@@ -163,7 +166,8 @@ class LoopSettings:
     games_per_item: int | None = setting(
         Field(
             Integer(1, GAMES_MAX),
-            f"Games per item. Default: {GAMES_PER_ITEM}, or more if a loop with an end would have too many items.",
+            f"Games per item. Default: {GAMES_PER_ITEM}, or more if the stage has `parallel_games` "
+            "or a loop with an end would have too many items.",
             refers=True,
         ),
         default=None,

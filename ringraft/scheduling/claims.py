@@ -12,6 +12,7 @@ from ringraft.state.commands import Claim
 from ringraft.state.records import ACTIVE, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import game_of
 from ringraft.state.training.timings import SELFPLAY
 
 SMALLEST_PART: Final = 0.25
@@ -44,13 +45,19 @@ def making_room(tables: Tables, claim: Claim, log_ms: int) -> Claim:
 
 
 def _smaller_items(tables: Tables, worker: str) -> Iterator[tuple[str, int]]:
-    """For each endless loop in which the worker is slower: the games that it plays in the time of a usual item."""
+    """For each endless loop in which the worker is slower: the games that it plays in the time of a usual item.
+
+    An engine that plays in batches gets full items, because smaller ones would make it slower still.
+    """
     for loop_id, loop in tables.loops.items():
         if loop.state != ACTIVE or loop.order is None or not loop.order.play.item_units:
             continue
         usual = speeds.newest_timings(tables, loop.key, SELFPLAY)
         own = speeds.timings_of(tables, worker, usual[-1].kind) if usual else []
         if own and min(timing.game_ms for timing in own) >= speeds.SLOWER * speeds.game_ms(usual):
+            game = game_of(tables, SELFPLAY, loop.class_key)
+            if game is not None and game.declaration.plays_in_batches("selfplay"):
+                continue
             part = max(SMALLEST_PART, speeds.game_ms(usual) / speeds.game_ms(own))
             yield loop_id, max(1, int(part * loop.order.play.item_units))
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from statistics import median
 from typing import Final
 
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.scheduling import speeds
 from ringraft.state.commands import TimeOut
 from ringraft.state.model import Purpose
@@ -21,6 +22,7 @@ from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import game_of
 from ringraft.state.training.timings import STAGES, Size, size_of
 
 HUNG: Final = 5
@@ -47,7 +49,16 @@ def hung_ms(tables: Tables, item: Item, worker: str) -> float:
         return max(HUNG_MS_MIN, HUNG * usual_ms)
     if item.spec.new.timeout_ms is not None:
         return math.inf
-    return max(NEW_KIND_HUNG_MS_MIN, HUNG * (_usual_after_change(tables, item) or 0))
+    return max(NEW_KIND_HUNG_MS_MIN * _batches_of(tables, item), HUNG * (_usual_after_change(tables, item) or 0))
+
+
+def _batches_of(tables: Tables, item: Item) -> float:
+    """Return how many times ``parallel_games`` an item has, and at least 1. It is 1 if its stage declares none."""
+    new = item.spec.new
+    game = game_of(tables, new.work_type, new.class_key)
+    if game is None or not game.declaration.plays_in_batches(stage := STAGE_NAMES[new.work_type]):
+        return 1
+    return max(1, size_of(tables, item).games / game.declaration.parallel_games[stage])
 
 
 def timeout_ms(tables: Tables, item: Item, worker: str) -> float:

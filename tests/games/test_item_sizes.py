@@ -11,8 +11,8 @@ def game(selfplay, match):
     return manifest.parse(f"name: g\nselfplay: {{command: a, {selfplay}}}\nmatch: {{command: b, {match}}}".encode())
 
 
-@pytest.mark.parametrize(("parallel_games", "games"), [(None, 20), (1, 20), (32, 256), (256, 2048), (1024, 5000)])
-def test_an_item_has_eight_batches_within_the_limits(parallel_games, games):
+@pytest.mark.parametrize(("parallel_games", "games"), [(None, 20), (1, 20), (32, 384), (256, 3072), (1024, 5000)])
+def test_an_item_has_twelve_batches_within_the_limits(parallel_games, games):
     assert item_games(parallel_games) == games
 
 

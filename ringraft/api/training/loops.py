@@ -26,12 +26,15 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
 from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
+from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
+from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.model import Command, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, PAUSED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import BOARD_SEPARATOR, game_name
@@ -48,6 +51,7 @@ from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
+from ringraft.training.controller.sizes import size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
@@ -112,6 +116,7 @@ class Loops(plans.Plans):
             body = continuation.with_kept(tables, key, body)
         else:
             body = with_defaults(game.loop_defaults, body)
+            body |= default_generation(game, body)
         return _with_league(tables, body["board_type"], key, body, call.body)
 
     def _needs_leader(self, body: Body) -> bool:
@@ -159,7 +164,17 @@ class Loops(plans.Plans):
             if name in call.body and kind in setting.unused_in
         ]
         branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
-        return super()._warnings(call, config) + idle + branched + safeguards.warnings(call, settings)
+        sized = self._size_warnings(call, config)
+        return super()._warnings(call, config) + idle + sized + branched + safeguards.warnings(call, settings)
+
+    def _size_warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
+        tables = call.node.replica.machine.tables
+        items_at_once = 0
+        for shape in self._shapes(call, config):
+            if shape.work_type == GAMES:
+                for node in (tables.nodes[node_id] for node_id in able_workers(tables, shape)):
+                    items_at_once += WHOLE_GPU // max(1, share_of(shape.requirements, node.capabilities, node.slots))
+        return list(size_warnings(LoopSettings.of(config), game_catalog.of_config(tables, config), items_at_once))
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))

@@ -20,6 +20,7 @@ from ringraft.base.schema import NAME, Array, Field, Integer, Object
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import name_of, params_of
 from ringraft.training.history.matches import is_match, match_view
@@ -65,6 +66,8 @@ class Matches(plans.Plans):
         first, second = map(params_of, configs)
         params = {name: value for name, value in first.items() if second.get(name) == value or not configs[1]}
         known, games, players = configs[1] | configs[0], call.body.get("num_games", GAMES), players_of(variant)
+        game = game_of_variant(tables, variant)
+        item_games = GAMES_PER_ITEM if game is None else game.declaration.item_games.get("match", GAMES_PER_ITEM)
         return {
             "board_type": known.get("board_type", variant.rpartition("_")[0]),
             "num_players": players,
@@ -74,7 +77,7 @@ class Matches(plans.Plans):
             "opponents": [agents[1]],
             "num_games": games,
             "games_per_round": games,
-            "games_per_item": players * -(-max(GAMES_PER_ITEM, -(-games // STEPS_MAX)) // players),
+            "games_per_item": players * -(-max(item_games, -(-games // STEPS_MAX)) // players),
             "sides": {"variant": variant, "first": sides[0], "second": sides[1]},
         }
 

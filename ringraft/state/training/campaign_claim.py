@@ -19,12 +19,15 @@ from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
 from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
+from ringraft.state.training.games import game_of
 from ringraft.state.training.loops import loop_id_of
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
 
 SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
 LOOP_TURNS_SINCE = 11
+FULL_ITEMS_SINCE = 11
+STAGE_OF_GAMES = {"selfplay": "selfplay", "evaluation": "match"}
 
 
 def could_create_item(tables: TrainingTables, op: Claim, spare: FreeCapacity) -> bool:
@@ -158,7 +161,7 @@ class CampaignItemFactory:
         return min(usual_games, max(1, asked_games))
 
     def _units_by_speed(self, order: CampaignOrder) -> int:
-        """Return the units that the worker should finish in ``campaign_item_ms``.
+        """Return the units that the worker should finish in ``campaign_item_ms``, but at least a full item of its game.
 
         Its speed is the one in the claim, or else the one that was measured in the log.
         """
@@ -166,8 +169,20 @@ class CampaignItemFactory:
         units_max = min(limits.campaign_units_max, order.units_max or limits.campaign_units_max)
         unit_us = self._claimed_paces.get((order.work_type, order.class_key)) or self._measured_unit_us(order)
         if unit_us is None:
-            return self._units_at_unknown_speed(units_max)
-        return max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
+            units = self._units_at_unknown_speed(units_max)
+        else:
+            units = max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
+        return max(units, min(units_max, self._full_item_games(order)))
+
+    def _full_item_games(self, order: CampaignOrder) -> int:
+        """Return the games that fill an engine which plays in batches; 0 for any other campaign."""
+        if self._tables.version < FULL_ITEMS_SINCE or order.unit != "num_games":
+            return 0
+        game, stage = game_of(self._tables, order.work_type, order.class_key), STAGE_OF_GAMES.get(order.work_type)
+        if game is None or stage is None:
+            return 0
+        declared = game.declaration
+        return declared.item_games.get(stage, 0) if declared.plays_in_batches(stage) else 0
 
     def _units_at_unknown_speed(self, units_max: int) -> int:
         return min(units_max, self._tables.limits.campaign_first_units)

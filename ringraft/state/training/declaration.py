@@ -49,6 +49,10 @@ class Declaration:
     item_games: Mapping[str, int] = field(default_factory=dict)
     """The games of a full item of those stages. It is stored, so that ``apply`` does not depend on the rule."""
 
+    def plays_in_batches(self, stage: str) -> bool:
+        """Return whether the stage plays several games at once, so that a small item wastes its machine."""
+        return self.parallel_games.get(stage, 1) > 1
+
 
 def encode(declaration: Declaration) -> bytes:
     """Return the stored form, which ``GameRecord.description`` holds."""

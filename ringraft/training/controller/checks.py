@@ -83,8 +83,9 @@ def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | 
         "planner": "gauntlet",
         "candidate": tables.generations[loop.key, check.opponent].model.hex(),
         "opponents": [model.hex() for model in dict.fromkeys(suspects)],
-        "games_per_item": min(resolved.games_per_item, GAMES_PER_ITEM),
     }
+    if resolved.games_per_item < GAMES_PER_ITEM:
+        gauntlet["games_per_item"] = resolved.games_per_item
     if resolved.settings.simulations is not None:
         gauntlet["simulations"] = resolved.settings.simulations
     step = NewItem(

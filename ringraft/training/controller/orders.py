@@ -11,15 +11,18 @@ import msgpack
 from ringraft.base.item_fields import packed_requirements
 from ringraft.state.records import CampaignOrder, EndlessOrder
 from ringraft.state.tables import Tables
-from ringraft.state.training.games import game_of
+from ringraft.state.training.games import TRAINING, game_of
+from ringraft.training.planners.game import Game
 from ringraft.training.planners.loop import Loop
+from ringraft.training.planners.standing import Standing
 
 
 def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> EndlessOrder:
     """Return the campaigns and the gate that follow from a loop's config. Raises ArgumentError."""
-    loop = Loop.of(config)
+    variant = Game.of(config).description.variant(config)
+    game = game_of(tables, TRAINING, variant)
+    loop = Loop.of(config, standing=Standing(item_games={} if game is None else game.declaration.item_games))
     settings = loop.settings
-    variant = loop.game.description.variant(config)
 
     def campaign(item: Mapping[str, Any]) -> CampaignOrder:
         return CampaignOrder(
@@ -44,7 +47,6 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
         window_files=loop.window.get("window", 0),
     )
     # A trainer with a state goes on from it whatever the gate decides, so it need not wait for the decision.
-    game = game_of(tables, train.work_type, variant)
     gates_max = 2 if game is not None and game.has_state else 1
     gate, opening = msgpack.packb(_gate_config(loop)), msgpack.packb(_opening(loop))
     if loop.game.trainer_plays:
@@ -61,8 +63,9 @@ def _gate_config(loop: Loop) -> dict[str, Any]:
         "threshold": settings.threshold,
         "num_games": settings.judge_games,
         "games_per_round": settings.judge_games,
-        "games_per_item": loop.games_per_item,
     }
+    if settings.games_per_item is not None:
+        gate["games_per_item"] = settings.games_per_item
     if settings.simulations is not None:
         gate["simulations"] = settings.simulations
     if loop.game.trainer_plays:

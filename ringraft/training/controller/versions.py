@@ -2,8 +2,9 @@
 
 Each item gets the version that is current when it is made, with its commands, requirements and parameters. A loop's
 steps read the gate, the agents and the league's stages from that version too (``inputs``, ``league``). A loop stores
-only two facts: whether its trainer plays its own games, and how many gates may be open, which depends on ``{state}``.
-``follow`` renews those. ``check`` names the work that cannot follow a version, before that becomes the current one.
+only three facts: whether its trainer plays its own games, how many gates may be open, which depends on ``{state}``,
+and the size of its self-play items. ``follow`` renews those. ``check`` names the work that cannot follow a version,
+before that becomes the current one.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from ringraft.state.training.loops import TRAINER_PLAYS_SINCE
 from ringraft.training import catalog
 from ringraft.training.catalog import faults_of, registered
 from ringraft.training.controller.orders import order_of
+from ringraft.training.controller.sizes import size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.planners.loop import Loop
@@ -76,6 +78,7 @@ def follow(tables: Tables, loop: LoopRecord) -> ChangeLoop | None:
         except ArgumentError:
             return None
         is_outdated = is_outdated or order.gates_max != loop.order.gates_max
+        is_outdated = is_outdated or order.play.item_units != loop.order.play.item_units
     return ChangeLoop(loop.loop_id, msgpack.packb(changes), loop.changes, order, game.by) if is_outdated else None
 
 
@@ -212,6 +215,9 @@ def _loop_warnings(loop: LoopRecord, current: GameRecord, version: GameRecord) -
     lost = [agent for agent in settings.league or () if agent in before.agents and agent not in after.agents]
     if lost:
         yield f"{name} leaves {', '.join(lost)} out of its league, because this version has no such agent"
+    if before.item_games != after.item_games:
+        for warning in size_warnings(settings, after, items_at_once=0):
+            yield f"for {name}, {warning} to ringraft loop set {loop.loop_id}"
     if kept := _kept_defaults(settings, before, after):
         fix = f"ringraft loop set {loop.loop_id} changes a running one"
         yield f"{name} keeps its {', '.join(kept)}, because the defaults under loop are for new loops; {fix}"

@@ -101,8 +101,9 @@ class Settings(ConfigPart):
     threshold: float | None = None
     """An endless loop's gate is one match with this score, and no sequential test."""
     num_games: int | None = None
-    games_per_round: int = GAMES_PER_ROUND
-    games_per_item: int = GAMES_PER_ITEM
+    games_per_round: int = 0
+    games_per_item: int = 0
+    """Both are 0 if they are left out, until ``Gauntlet.of`` fits them to the game's match program."""
     elo0: float = ELO0
     elo1: float = ELO1
     alpha: float = ALPHA
@@ -150,6 +151,10 @@ class Gauntlet:
     def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Gauntlet:
         """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
         game, settings, progress = Game.of(config), Settings.of(config), Progress.of(config)
+        if not settings.games_per_round:
+            settings.games_per_round = max(GAMES_PER_ROUND, standing.parallel_games.get("match", 1))
+        if not settings.games_per_item:
+            settings.games_per_item = standing.item_games.get("match", GAMES_PER_ITEM)
         candidate = settings.candidate
         if settings.promote and len(model_name(candidate)) != SHA256_CHARS:
             raise ArgumentError(f"promote: {candidate} is not a model, so it cannot be promoted")

@@ -121,8 +121,15 @@ class Judge:
         if self.standing.program_seats:
             self.games_per_item = whole_rotations(self.games_per_item, self.game.players)
 
+    @property
+    def parallel_games(self) -> int:
+        """The games that the match program plays at once. An item with fewer leaves its GPU partly idle."""
+        return self.standing.parallel_games.get("match", 1)
+
     def spread(self, games: int) -> Judge:
         """Return the judge whose items spread these gate games over the cluster's slots."""
+        if self.parallel_games > 1:
+            return self
         slots = self.standing.slots
         items = min(GATE_ITEMS_MAX, slots // SLOTS_PER_GATE_ITEM)
         if slots < SPREAD_SLOTS_MIN or items <= math.ceil(games / self.games_per_item):
@@ -178,10 +185,11 @@ class Judge:
         # A league gets half, and an odd rotation in every second turn.
         for_league = (rotations + turn % 2) // 2 if members else 0
         for_others = rotations - for_league
-        room = max(1, min(RATING_OPPONENTS_MAX, for_others * seats // RATING_MATCH_MIN))
+        room = max(1, min(RATING_OPPONENTS_MAX, for_others * seats // max(RATING_MATCH_MIN, self.parallel_games)))
+        league_room = max(1, for_league * seats // max(LEAGUE_MATCH_MIN, self.parallel_games))
         return [
             (self._choose_opponents(best, earlier, room, turn), for_others),
-            (members[: max(1, for_league * seats // LEAGUE_MATCH_MIN)], for_league),
+            (members[:league_room], for_league),
         ]
 
     def _choose_opponents(self, best: str, earlier: Earlier, room: int, turn: int) -> list[str]:

@@ -41,6 +41,7 @@ class Loop:
     """The fields that name the game in the config of a gauntlet."""
     judge: Judge
     games_per_item: int
+    """Those of self-play. The judge has those of matches."""
     seed: int
 
     @classmethod
@@ -55,11 +56,12 @@ class Loop:
             first_simulations=game.description.option(config, "first_simulations", stage="selfplay"),
             epochs=game.description.option(config, "epochs", stage="train"),
         )
-        games_per_item = _games_per_item(settings, game)
+        games_per_item = _games_per_item(settings, game, standing.item_games.get("selfplay"))
         _check(settings, game, games_per_item)
         test = MinScore(settings.threshold, game.players)
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
-        judge = Judge(progress.loop, game, standing, gate, games_per_item, settings.simulations, settings.rating_share)
+        match_games = _games_per_item(settings, game, standing.item_games.get("match"))
+        judge = Judge(progress.loop, game, standing, gate, match_games, settings.simulations, settings.rating_share)
         return cls(
             settings=settings,
             progress=progress,
@@ -92,12 +94,13 @@ class Loop:
         return {**self.game_fields, **judging, "planner": "gauntlet", "opponents": [], "promote": True}
 
 
-def _games_per_item(settings: LoopSettings, game: Game) -> int:
+def _games_per_item(settings: LoopSettings, game: Game, full_games: int | None) -> int:
+    """Return the games of a stage's items. ``full_games`` is the size that its ``parallel_games`` call for."""
     if settings.games_per_item is not None:
         return settings.games_per_item
     if settings.endless or game.trainer_plays:
-        return GAMES_PER_ITEM
-    return max(GAMES_PER_ITEM, -(-settings.num_games // PLAY_ITEMS))
+        return full_games or GAMES_PER_ITEM
+    return max(full_games or GAMES_PER_ITEM, -(-settings.num_games // PLAY_ITEMS))
 
 
 def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:

@@ -72,6 +72,9 @@ class Standing:
     """Whether the user's program assigns the seats, and may do so wrongly."""
     takes_first_game: bool = False
     """Whether that program gets the number of each item's first game."""
+    parallel_games: Mapping[str, int] = field(default_factory=dict)
+    item_games: Mapping[str, int] = field(default_factory=dict)
+    """Both are by stage, as in the game's ``Declaration``."""
     games: RunGames = field(default_factory=RunGames)
 
     def has_newer_best(self, candidate: str) -> bool:
