@@ -16,12 +16,13 @@ loop:
   on_collapse: rollback
   on_plateau: pause
 
-# A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines;
-# the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.
+# A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines
+# and "parallel_games"; the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.
 selfplay:
   command: [sh, python.sh, worker.py, selfplay]
   warm: true  # stays running and reads one line for each item, so PyTorch is imported once
   data: games.jsonl
+  # parallel_games: 256  # makes items large; the program evaluates all games of an item in one batch
   # requirements: {gpu: {count: 0.25}}
 
 # {state} carries the weights, the optimizer and the counters from each training to the next.

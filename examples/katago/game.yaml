@@ -23,18 +23,20 @@ params:
 # Defaults for the fields of "ringraft loop start".
 loop:
   endless: true
-  num_games: 400
+  num_games: 400       # these four sizes are for CPUs; remove them for GPUs
   games_per_item: 100
   window_games: 1200
   lead_games: 800
   on_collapse: rollback
   on_plateau: pause
 
-# For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage. pool.yaml rents them.
+# For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage, and uncomment parallel_games.
+# pool.yaml rents them.
 selfplay:
   command: [bash, selfplay.sh, "{model}", "{num_games}", "{seed}", "{out}",
             "{params.size}", "{params.visits}", "{params.threads}"]
   data: "**/*.npz"   # logs and SGFs stay artifacts
+  # parallel_games: 256   # as many as threads
   requirements: {cpus: 1}
 
 train:

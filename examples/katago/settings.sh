@@ -10,7 +10,7 @@ if [ -n "${CUDA_VISIBLE_DEVICES:-}" ]; then
 fi
 ((threads > 0)) || threads=1
 if ((threads > games)); then
-    echo "warning: threads is $threads, but this item has only $games games; raise games_per_item" >&2
+    echo "warning: threads is $threads, but this item has only $games games; set parallel_games in game.yaml, or raise games_per_item" >&2
     threads=$games
 fi
 
