@@ -1,4 +1,4 @@
-"""Plays whole months of the examples' loops on virtual time, and plants faults into copies of them.
+"""Plays whole months of the examples' loops with all safeguards on virtual time, and plants faults into copies of them.
 
     python -m bench.month                                       about five minutes
     python -m bench.month --kinds quick --generations 300 --months 100
@@ -38,7 +38,13 @@ LONGER_TRAINING_DAY, LONGER_PLAY_DAY = 11, 21
 LAST_DAY: Final = 2 * DAYS
 """A loop that has not reached the curve's end by then is stuck."""
 PLANTED: Final[Mapping[str, Mapping[int, Sequence[faults.Fault]]]] = {
-    "quick": {1: [faults.typing_error], 6: [faults.fall], 8: [faults.plateau], 14: [faults.fall], 24: [faults.fall]},
+    "quick": {
+        1: [faults.typing_error],
+        6: [faults.fall],
+        8: [faults.plateau],
+        14: [faults.fall, faults.larger_network],
+        24: [faults.fall],
+    },
     "full": {1: [faults.typing_error], 5: [faults.double_hang], 10: [faults.spent_budget], 14: [faults.fall]},
 }
 """By kind, and by the day of the curve."""
@@ -86,7 +92,7 @@ def keeps_promises(found: Mapping[str, Any]) -> bool:
     """Whether a few months show no false alarm and miss no fault."""
     for name, count in found["faults"].items():
         share = FALLS_SHARE_MIN if name == faults.FOUND_BY.format(faults.AT_LAST) else 1
-        if name not in faults.EARLY_FINDS and count["caught"] < share * count["planted"]:
+        if name not in faults.MEASURED_ONLY and count["caught"] < share * count["planted"]:
             return False
     return bool(found["left_alone"] == found["months"] and found["most_messages"] <= MESSAGES_MAX)
 

@@ -21,6 +21,10 @@ EARLY_FINDS: Final = (FOUND_BY.format(SOON), FOUND_BY.format(2 * SOON))
 TYPO: Final = {"lr_scale": 4000}
 TYPO_ELO: Final = 1200.0
 """What that error cost in a real run of the KataGo example."""
+LARGER_FALL_ELO, LARGER_RISE_ELO = 800.0, 80.0
+LARGER_NETWORK: Final = "a larger network's rise, and let it catch up"
+MEASURED_ONLY: Final = (*EARLY_FINDS, LARGER_NETWORK)
+"""Scatter hides these too often for a short run to promise them."""
 BUDGET_LEFT: Final = 5.0
 
 Caught = dict[str, bool]
@@ -45,6 +49,13 @@ def fall(month: Month) -> Caught:
         FOUND_BY.format(count): found is not None and found.generation <= healthy + count
         for count in (SOON, 2 * SOON, AT_LAST)
     }
+
+
+def larger_network(month: Month) -> Caught:
+    """A new network starts 800 Elo below the curve, and makes up 80 in each generation. The loop must let it."""
+    leader, healthy = month.leader, month.leader.newest
+    month.loss_elo = lambda params: max(0.0, LARGER_FALL_ELO - LARGER_RISE_ELO * (leader.newest - healthy))
+    return {LARGER_NETWORK: _until_rollback(month) is None and leader.loop.state == ACTIVE}
 
 
 def typing_error(month: Month) -> Caught:

@@ -43,6 +43,7 @@ from ringraft.training.stages.results import result_of
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"
 LOOP: Final = "loop-month"
+SAFEGUARDS: Final = {"on_collapse": "rollback", "on_plateau": "pause"}
 START_WALL_MS: Final = 1_800_000_000_000
 LEASE_MS: Final = 100 * 86_400_000
 """No worker is lost, so none has to renew its leases."""
@@ -61,7 +62,7 @@ class _VerdictOf(Verdicts):
 
 class Leader:
     def __init__(self, example: str) -> None:
-        """Start an endless loop with the settings of an example's game.yaml."""
+        """Start an endless loop with the settings of an example's game.yaml, and with ``SAFEGUARDS``."""
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.now_ms = 0
         self._sums = ResultSums()
@@ -75,7 +76,7 @@ class Leader:
         self.do(registration(self.game, "0" * 64, ADMIN))
         game = game_catalog.find(self.tables, self.game.name, STAGES)
         assert game is not None
-        request = with_defaults(game.loop_defaults, {"board_type": self.game.name, "endless": True})
+        request = with_defaults(game.loop_defaults, {"board_type": self.game.name, "endless": True, **SAFEGUARDS})
         config = {**game.plan_fields, **request, "planner": "loop", "first_generation": 1, "promoted": None}
         self.do(ops.StartLoop(LOOP, msgpack.packb(config), order_of(self.tables, LOOP, config)))
 

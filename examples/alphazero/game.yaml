@@ -13,8 +13,8 @@ params:
 
 # Defaults for the fields of "ringraft loop start".
 loop:
-  on_collapse: rollback
-  on_plateau: pause
+  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_plateau: warn    # pause stops the loop when its models gain little
 
 # A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines
 # and "parallel_games"; the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.

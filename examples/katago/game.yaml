@@ -27,8 +27,8 @@ loop:
   games_per_item: 100
   window_games: 1200
   lead_games: 800
-  on_collapse: rollback
-  on_plateau: pause
+  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_plateau: warn    # pause stops the loop when its models gain little
 
 # For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage, and uncomment parallel_games.
 # pool.yaml rents them.

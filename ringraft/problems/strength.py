@@ -11,6 +11,7 @@ from typing import Any, Final
 from ringraft.base.outcomes import even_note
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.run_name import players_of
+from ringraft.problems import plateau
 from ringraft.problems.matches import gate_problem, last_rejected
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem
 from ringraft.problems.training import ENDED_SHOWN_MS, Training, trainings
@@ -23,7 +24,7 @@ from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.changes import before_changes
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
-from ringraft.training.ratings.decline import FLAT_ELO, RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
+from ringraft.training.ratings.decline import RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
 from ringraft.training.ratings.statistics import between_two
 from ringraft.training.ratings.verdict import State
 
@@ -38,6 +39,7 @@ CHECK_STARTS_S: Final = 90.0
 """A loop's "No" is told after this time, so that a collapse which is about to be confirmed is told only once."""
 BUDGET_FACTOR: Final = 1.5
 """The advised budget, as a multiple of what is spent."""
+LARGER_NETWORK: Final = "a larger network can catch up in a run of its own, with games_from"
 STALLED: Final = {State.PLATEAU: "has stopped improving", State.LOSING: "is getting weaker"}
 
 
@@ -55,7 +57,7 @@ def of_strength(tables: Tables) -> Iterator[Problem]:
 def _is_being_handled(training: Training) -> bool:
     """Whether the loop is checking a fall, or is about to answer one. Its owner is told the outcome."""
     check = protection.check_of(training.tables, training.key)
-    if training.loop is None or not training.is_running or check is None:
+    if training.loop is None or not training.is_running or check is None or check.rise_elo:
         return False
     return bool(check.step) or safeguards.unanswered_fall(training.tables, training.loop) is not None
 
@@ -66,7 +68,7 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         cause = _fall_text(loop, fall)
         return None if _is_being_handled(training) else _collapse(training, loop, cause, fall.strongest)
     if protection.stop_cause(loop) is StopCause.PLATEAU:
-        cause = "its loop has paused itself, as on_plateau says"
+        cause = f"{plateau.cause_of_loop(tables, key)}, so its loop has paused itself, as on_plateau says"
         more = recent_generations(protection.stopped_at(loop, StopCause.PLATEAU))
         fix = f"to try {more} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
         told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
@@ -96,7 +98,7 @@ def _plateau_of_loop(training: Training, loop: LoopRecord) -> Problem | None:
     strength = protection.strength_of(training.tables, training.key)
     if strength is None or not strength.plateau_since:
         return None
-    problem = _plateau(training)
+    problem = _plateau(training, plateau.cause_of_loop(training.tables, training.key))
     # Such a loop tells of its pause.
     return replace(problem, notice=None) if settings_of(loop).on_plateau == "pause" else problem
 
@@ -142,9 +144,13 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
         cause += ", so its loop has paused itself"
         if loop.why.startswith(safeguards.COLLAPSED_AND):
             cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
-    return training.problem(
-        Kind.MODELS_COLLAPSED, ERROR, "has collapsed", cause, _way_back(training, number), None, *told
-    )
+    fix = _way_back(training, number)
+    if rise_elo := protection.rise_elo(training.tables, training.key):
+        cause += f", but its models are rising by an estimated {rise_elo} Elo a generation"
+        if training.is_running:
+            cause += ", and its loop goes on"
+        fix = f"{LARGER_NETWORK}; {fix}"
+    return training.problem(Kind.MODELS_COLLAPSED, ERROR, "has collapsed", cause, fix, None, *told)
 
 
 def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
@@ -190,11 +196,12 @@ def _rolled_back(training: Training, loop: LoopRecord) -> Problem | None:
     done = loop.recovery
     if done is None or training.tables.wall_ms - done.wall_ms >= ENDED_SHOWN_MS:
         return None
-    cause = _fall_text(loop, done.fall)
+    cause, fix = _fall_text(loop, done.fall), _look(training)
     if done.restored:
         cause += f", so its loop also changed {done.restored}"
+        fix = f"{LARGER_NETWORK}; {fix}"
     title, told = f"went back to generation {done.fall.strongest}", str(done.fall.generation)
-    return training.problem(Kind.ROLLED_BACK, WARNING, title, cause, _look(training), done.wall_ms, told)
+    return training.problem(Kind.ROLLED_BACK, WARNING, title, cause, fix, done.wall_ms, told)
 
 
 def _budget_spent(training: Training, loop: LoopRecord) -> Problem:
@@ -231,7 +238,7 @@ async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
             if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
                 found.append(_losing(training, verdict))
         elif loop is None and verdict["state"] == State.PLATEAU.value:
-            found.append(_plateau(training))
+            found.append(_plateau(training, plateau.cause_of_campaign(tables, training.key, verdict)))
         elif loop is None:
             found.append(_rejections(training, verdict["newer_models"]))
     return list(filter(None, found))
@@ -259,7 +266,6 @@ def _losing(training: Training, verdict: Verdict) -> Problem:
     return replace(problem, notice=problem.notice._replace(after_s=CHECK_STARTS_S))
 
 
-def _plateau(training: Training) -> Problem:
-    cause = f"the newest third of its models is less than {FLAT_ELO:.0f} Elo stronger than the third before"
+def _plateau(training: Training, cause: str) -> Problem:
     title = STALLED[State.PLATEAU]
     return training.problem(Kind.NOT_IMPROVING, WARNING, title, cause, _way_out(training), None, State.PLATEAU.value)

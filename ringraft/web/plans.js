@@ -34,6 +34,7 @@ const decisionsOf = (id) => (isCheck(id) ? CHECK_DECISIONS : TEST_DECISIONS);
 export function kindName({ kind, id }) {
   if (kind !== "gauntlet" || id.startsWith("gauntlet-")) return PLAN_KINDS[kind];
   if (isCheck(id)) return "Collapse check";
+  if (/^loop-.*\.rise$/.test(id)) return "Rise check";
   return id.startsWith("match-") ? "Match" : "Gate";
 }
 

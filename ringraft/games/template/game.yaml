@@ -10,9 +10,9 @@ params:
 
 # Defaults for the fields of "ringraft loop start".
 loop:
-  on_collapse: rollback   # after a fall of 300 Elo, go back to the strongest model with its settings and code
-  # on_plateau: pause     # stop when the models no longer improve
-  # budget: 50            # stop at this many dollars
+  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_plateau: warn    # pause stops the loop when its models gain little
+  # budget: 50        # stop at this many dollars
 
 # Plays games and writes them to files in {out}. {model} is empty until there is a model.
 selfplay:

@@ -17,6 +17,8 @@ from ringraft.state.training.records import (
 PROTECTION_SINCE = 9
 LASTING_SINCE = 10
 """The version since which a check plays several generations, against a typical one."""
+TRENDS_SINCE = 11
+"""The version since which the state has the rise after a fall, and the gain of a plateau."""
 
 
 def strength_of(tables: TrainingTables, key: str) -> Strength | None:
@@ -50,6 +52,12 @@ def fall_of(tables: TrainingTables, key: str) -> Check | None:
         return None
     has_caught_up = strength is not None and strength.is_level and strength.generation > check.generation
     return None if has_caught_up else check
+
+
+def rise_elo(tables: TrainingTables, key: str) -> int:
+    """Return what each of a run's fallen generations gains, by its ratings or a match. 0 unless they are rising."""
+    strength, fall = strength_of(tables, key), fall_of(tables, key)
+    return (0 if strength is None else strength.rise_elo) or (0 if fall is None else fall.rise_elo)
 
 
 def accepted_generation(tables: TrainingTables, key: str) -> int:

@@ -236,6 +236,12 @@ class Strength:
     """With ``is_suspect``: the generations that seem to have fallen, newest first."""
     reference: Annotated[int, Since(10)] = 0
     """With ``is_suspect``: a generation that is rated like the run's peak."""
+    rise_elo: Annotated[int, Since(11)] = 0
+    """What each generation since a fall has gained, if they are rising."""
+    recent_after: Annotated[int, Since(11)] = 0
+    """With a plateau: the last generation before the recent ones."""
+    recent_gain_elo: Annotated[int, Since(11)] = 0
+    """With a plateau: what the recent generations have gained."""
 
 
 @record
@@ -254,6 +260,10 @@ class Check:
     """The wins, draws and losses of ``generation``, if the check came to a decision."""
     reference: Annotated[int, Since(10)] = 0
     """As in ``Strength``."""
+    rise_between: Annotated[tuple[int, int], Since(11)] = (0, 0)
+    """After a fall: the older and the newer generation of the last match for a rise. ``step`` is then that match's."""
+    rise_elo: Annotated[int, Since(11)] = 0
+    """What each generation has gained, if the last such match that has ended found them rising."""
 
     @property
     def opponent(self) -> int:

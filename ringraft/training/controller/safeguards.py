@@ -15,7 +15,7 @@ from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.games import loops_of
-from ringraft.training.controller import recovery
+from ringraft.training.controller import checks, recovery
 from ringraft.training.history.loops import first_generation_of, settings_of
 from ringraft.training.ratings.decline import recent_generations
 
@@ -33,7 +33,8 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
     if (fall := unanswered_fall(tables, loop)) is not None:
         if settings.on_collapse == "pause":
             return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED)
-        return _go_back(tables, loop, fall, now_wall_ms)
+        if not checks.awaits_rise_match(tables, loop, fall):
+            return _go_back(tables, loop, fall, now_wall_ms)
     if (why := why_over_budget(tables, loop, settings.budget)) is not None:
         return _stop(tables, loop, StopCause.BUDGET, why)
     if settings.on_plateau == "pause" and _has_plateau(tables, loop):
@@ -42,11 +43,14 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
 
 
 def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
-    """Return the fall that the loop is about to act on."""
+    """Return the fall that the loop is about to act on. It does not undo one whose models are rising."""
     fall = protection.fall_of(tables, loop.key)
     if fall is None or fall.loop_id != loop.loop_id or loop.state != ACTIVE:
         return None
-    return None if settings_of(loop).on_collapse == "warn" else fall
+    action = settings_of(loop).on_collapse
+    if action == "warn" or (action == "rollback" and protection.rise_elo(tables, loop.key)):
+        return None
+    return fall
 
 
 def dollars_spent(tables: Tables, loop: LoopRecord) -> float:
@@ -95,6 +99,8 @@ def _has_plateau(tables: Tables, loop: LoopRecord) -> bool:
     """A new or resumed loop gets as many generations as the verdict needs to change."""
     strength, check = protection.strength_of(tables, loop.key), protection.check_of(tables, loop.key)
     if strength is None or not strength.plateau_since or (check is not None and check.step):
+        return False
+    if unanswered_fall(tables, loop) is not None or protection.rise_elo(tables, loop.key):
         return False
     began = max(first_generation_of(loop), protection.stopped_at(loop, StopCause.PLATEAU))
     return generations.head(tables, loop.key) >= began + recent_generations(began)

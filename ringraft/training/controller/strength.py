@@ -44,12 +44,23 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     if tables.version < protection.LASTING_SINCE:
         return strength
     strength = replace(strength, accepted=start)
+    if tables.version >= protection.TRENDS_SINCE:
+        strength = _with_trends(strength, found, elos)
     if not found.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]
     earlier = [one.number for one in peers if one.number < suspects[-1]] or list(elos)[: -decline.LASTING]
     reference = min(earlier, key=lambda number: abs(elos[number] - found.peak_elo))
     return replace(strength, suspects=tuple(suspects), reference=reference)
+
+
+def _with_trends(strength: Strength, assessment: decline.Assessment, elos: Mapping[int, float]) -> Strength:
+    strength = replace(strength, rise_elo=round(assessment.rise_elo))
+    if not strength.plateau_since:
+        return strength
+    recent_after = list(elos)[-decline.recent_generations(len(elos)) - 1]
+    gain_elo = round(decline.recent_gain_elo(list(elos.values())))
+    return replace(strength, recent_after=recent_after, recent_gain_elo=gain_elo)
 
 
 def _rated_since(tables: Tables, key: str, line: Line, start: int) -> list[GenerationRecord]:

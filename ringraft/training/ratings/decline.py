@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from statistics import fmean, median_low
+from statistics import fmean, linear_regression, median_low
 from typing import Final
 
 from ringraft.training.ratings.elo import Ratings
@@ -38,6 +38,17 @@ FLAT_ERRORS: Final = 2.58
 RECENT_SHARE: Final = 1 / 3
 RECENT_MIN: Final = 10
 """The newest third of the generations are the recent ones, and at least this many."""
+RISE_ELO: Final = FALL_ELO / RECENT_MIN
+"""Fallen models are *rising* if they gain this much in each generation, which makes up a fall within ten."""
+RISE_CHECK: Final = {
+    "elo0": 0.0,
+    "elo1": 2 * RISE_ELO * (LASTING - 1),
+    "alpha": 0.05,
+    "beta": 0.05,
+    "games_per_round": 60,
+    "num_games": 240,
+}
+"""The gauntlet that the newest of ``LASTING`` fallen models passes against the oldest if they are rising."""
 WARM_UP_GENERATIONS: Final = 3
 """Trainings may run ahead of self-play, so this many models can be trained on nothing but games without a network.
 
@@ -57,6 +68,8 @@ class Assessment:
     """All of those are weak."""
     is_level: bool
     """None of them is."""
+    rise_elo: float = 0.0
+    """What each generation since the fall has gained, if they are rising."""
 
 
 def assess(elos: Sequence[float]) -> Assessment:
@@ -66,7 +79,21 @@ def assess(elos: Sequence[float]) -> Assessment:
         return Assessment(elos[0], is_suspect=False, is_level=False)
     peak = peak_elo(earlier)
     are_weak = [elo < peak - WOBBLE_ELO for elo in newest]
-    return Assessment(peak, is_suspect=all(are_weak), is_level=not any(are_weak))
+    rise_elo = _rise_elo(elos, peak - WOBBLE_ELO) if any(are_weak) else 0.0
+    return Assessment(peak, is_suspect=all(are_weak), is_level=not any(are_weak), rise_elo=rise_elo)
+
+
+def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
+    """Return the slope of the newest weak models in a row and of those after them, or 0 if they are not rising."""
+    recent = elos[-RECENT_MIN:]
+    start = max(place for place, elo in enumerate(recent) if elo < weak_below)
+    while start and recent[start - 1] < weak_below:
+        start -= 1
+    fallen = recent[start:]
+    if len(fallen) < LASTING:
+        return 0.0
+    slope = linear_regression(range(len(fallen)), fallen).slope
+    return slope if slope >= RISE_ELO else 0.0
 
 
 def peak_elo(elos: Sequence[float]) -> float:
@@ -97,7 +124,13 @@ def is_flat(elos: Sequence[float], *, was_flat: bool = False) -> bool:
     before, recent = elos[-2 * count : -count], elos[-count:]
     error = math.sqrt((_variance(before) + _variance(recent)) / count)
     margin = 0.0 if was_flat else FLAT_ERRORS * error
-    return fmean(recent) - fmean(before) + margin < FLAT_ELO
+    return recent_gain_elo(elos) + margin < FLAT_ELO
+
+
+def recent_gain_elo(elos: Sequence[float]) -> float:
+    """Return how far the recent generations are above as many before them, on average."""
+    count = recent_generations(len(elos))
+    return fmean(elos[-count:]) - fmean(elos[-2 * count : -count])
 
 
 def _variance(elos: Sequence[float]) -> float:

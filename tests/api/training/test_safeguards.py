@@ -20,6 +20,7 @@ from ringraft.state.commands import Configure
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 from ringraft.state.training import generations, protection
+from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.decline import LASTING
 from ringraft.training.ratings.statistics import expected_score
@@ -144,6 +145,7 @@ async def test_a_typing_error_is_undone_and_told_once_and_a_fall_from_the_same_p
     good = await toy.collapse()
     assert toy.rollbacks == [(good + LASTING, good)] and toy.loop.state == "ACTIVE"
     assert toy.problems["rolled_back"].cause == Naming(f"to generation {good}", "params.width from 100 to 1")
+    assert toy.problems["rolled_back"].fix == Naming("games_from")
     assert all(rule.selection.generations[0] > good for rule in run.tables.exclusions[KEY].rules)
     assert list(toy.told.values()) == ["rolled_back"]
     [entry] = (await run.get("/admin/audit?role=cluster"))["items"]
@@ -234,6 +236,26 @@ async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
     assert toy.problems == {}
 
 
+@pytest.mark.parametrize(("kind", "gate"), [("endless", True), ("with an end", False)])
+async def test_a_fall_whose_models_rise_is_told_and_not_undone(toy, kind, gate):
+    await toy.start(kind, gate=gate, on_collapse="rollback")
+    await toy.step(150, 150, 0, 0, -1200, 80, 80, 80)
+    problem = toy.problems["models_collapsed"]
+    assert (problem.cause, problem.fix) == (Naming("rising", "goes on"), Naming("games_from"))
+    await toy.step(80, 80, 80, *[160] * 7)
+    assert (toy.loop.state, toy.problems, toy.rollbacks) == ("ACTIVE", {}, [])
+    assert list(toy.told.values()) == ["models_collapsed"]
+
+
+@pytest.mark.parametrize("gate", [False, True])
+async def test_a_fall_is_undone_once_its_models_have_stopped_rising(toy, gate):
+    await toy.start(gate=gate, on_collapse="rollback")
+    await toy.step(150, 150, 0, 0, -1200, 80, 80)
+    assert toy.rollbacks == []
+    await toy.step(*[0] * 6)
+    assert len(toy.rollbacks) == 1
+
+
 async def test_a_dip_is_checked_and_is_no_collapse(run, toy):
     await toy.start(on_collapse="rollback")
     await toy.step(150, 0, 0, 0, -50, 0, 0)
@@ -277,6 +299,20 @@ async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, to
     await run.post("/loop/resume", id=toy.id)
     await toy.until(paused_at + 2)
     assert toy.loop.state == "ACTIVE"
+
+
+@pytest.mark.parametrize("action", ["warn", "pause"])
+async def test_a_plateau_says_what_the_last_third_gained_and_cost(run, toy, action):
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
+    toy.gain = 0
+    await toy.start(on_plateau=action)
+    await toy.until(20)
+    before = cost_of_run(run.tables, KEY).billionths
+    await toy.until(30)
+    dollars = (cost_of_run(run.tables, KEY).billionths - before) / 1e9
+    cause = toy.problems["not_improving"].cause
+    assert cause == Naming("generations 21 to 30", "estimated +0 Elo", "1,000 games")
+    assert float(re.search(r"\$([\d.]+)", cause)[1]) == pytest.approx(dollars, abs=0.3) and dollars > 2
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -38,6 +38,23 @@ def test_only_a_lasting_fall_below_the_peak_is_suspect(elos, is_suspect, is_leve
     assert (found.is_suspect, found.is_level) == (is_suspect, is_level)
 
 
+@pytest.mark.parametrize(
+    ("fallen", "rise_elo"),
+    [
+        ([-800, -720], 0),
+        ([-800, -720, -640], 80),
+        ([-800, -790, -780], 0),
+        ([-600, -1200, -1800], 0),
+        ([*range(-800, 0, 80), 0], 80),
+        ([*range(-800, 0, 80), 0, 80], 0),
+        ([-800, -720, *[-640] * 10], 0),
+    ],
+    ids=["no fall yet", "rising", "creeping", "sinking", "nearly level", "level", "stalled"],
+)
+def test_a_fall_is_rising_while_its_newest_models_gain_fast(fallen, rise_elo):
+    assert decline.assess([0] * 20 + fallen).rise_elo == pytest.approx(rise_elo)
+
+
 @pytest.mark.parametrize("count", [300, 3000])
 def test_a_plateau_does_not_depend_on_the_length_of_a_generation(count):
     gaining = scattered([1500 * number / count for number in range(count)], seed=0)
