@@ -23,7 +23,8 @@ TYPO_ELO: Final = 1200.0
 """What that error cost in a real run of the KataGo example."""
 LARGER_FALL_ELO, LARGER_RISE_ELO = 800.0, 80.0
 LARGER_NETWORK: Final = "a larger network's rise, and let it catch up"
-MEASURED_ONLY: Final = (*EARLY_FINDS, LARGER_NETWORK)
+UNDONE: Final = f"a fall, and undid it within {AT_LAST} models"
+MEASURED_ONLY: Final = (*EARLY_FINDS, UNDONE, LARGER_NETWORK)
 """Scatter hides these too often for a short run to promise them."""
 BUDGET_LEFT: Final = 5.0
 
@@ -45,7 +46,7 @@ def fall(month: Month) -> Caught:
     healthy = month.leader.newest
     month.loss_elo = lambda params: FALL_ELO
     found = _until_rollback(month)
-    return {
+    return {UNDONE: found is not None and month.leader.newest <= healthy + AT_LAST} | {
         FOUND_BY.format(count): found is not None and found.generation <= healthy + count
         for count in (SOON, 2 * SOON, AT_LAST)
     }
