@@ -364,7 +364,8 @@ class LoopSettings:
     league: Sequence[str] | None = setting(
         Field(
             Array(MEMBER, NAMED_MEMBERS_MAX),
-            "Further members of the league: fixed agents, single models, and runs, whose best model is followed.",
+            "Further members of the league: fixed agents, single models, and runs, whose best model is followed. "
+            "Each gets at least an even part of `league_share`.",
             refers=True,
         ),
         default=None,

@@ -537,6 +537,8 @@ class LeagueRow(TypedDict):
     """The loop's best model, one of its ancestors, or what the setting ``league`` names."""
     agent: str | None
     """A model's SHA-256 or a fixed agent's name. Null for a run that has no best model yet."""
+    name: str | None
+    """The name that `/elo/name` has given a member of the kind `model`."""
     run: str | None
     generation: int | None
     share: float

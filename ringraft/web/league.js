@@ -9,6 +9,7 @@ import { card, muted, table } from "./widgets.js";
  * @typedef {object} Member
  * @property {"best" | "earlier" | "agent" | "model" | "run"} kind
  * @property {string | null} agent
+ * @property {string | null} name
  * @property {string | null} run
  * @property {number | null} generation
  * @property {number} share
@@ -26,8 +27,9 @@ const KINDS = {
 };
 
 /** @param {Member} member */
-function nameOf({ agent, run, generation }) {
-  if (run && generation) return h("a", { href: generationHref(run, generation) }, `${run}@${generation}`);
+function nameOf({ agent, name, run, generation }) {
+  if (run && generation) return h("a", { href: generationHref(run, generation) }, name ?? `${run}@${generation}`);
+  if (name) return name;
   return agent ? h("code", shortHash(agent)) : muted(`${run} has no model yet`);
 }
 

@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.api.games import model_names
 from ringraft.api.games.model_names import UnknownModel
 from ringraft.auth.problems import problem_from_faults
-from ringraft.base.schema import Fault, shown
+from ringraft.base.schema import Array, Checker, Fault, Field, String, shown
 from ringraft.games.description import Description
-from ringraft.games.loop_settings import LoopSettings
+from ringraft.games.loop_settings import MEMBER, NAMED_MEMBERS_MAX, LoopSettings
 from ringraft.games.manifest import NO_OPPONENT
 from ringraft.state.payloads import sha256_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.decide.agent_name import names_of
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.training import catalog
 
-FORMS: Final = "a run as GAME:NAME, or a model as GAME[:NAME]@N"
+FORMS: Final = "a run as GAME:NAME, or a model as GAME[:NAME]@N or by its name from 'ringraft elo name'"
+MEMBERS_OR_NAMES: Final = Array(String(MEMBER.max_chars, 1, what=MEMBER.what), NAMED_MEMBERS_MAX)
+_is_well_formed: Final = Checker(MEMBER).accepts
+
+
+def taking_names(fields: Mapping[str, Field]) -> dict[str, Field]:
+    """Let a request's members be any text, as the names of models are. ``checked`` refuses what is no name."""
+    return {**fields, "league": replace(fields["league"], type=MEMBERS_OR_NAMES)}
 
 
 def checked(
@@ -52,6 +61,12 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
         return name
     if (model := sha256_of(name)) is not None:
         return _kept(tables, name, model)
+    named = {given: agent for agent, given in names_of(tables, variant).items()}
+    if name in named and model_names.key_of(tables, name, variant) is None:
+        if (model := sha256_of(named[name])) is None:
+            fix = "name the model alone, or give its SHA-256"
+            raise UnknownModel(f"{shown(name)} is a model with its simulations, which a member cannot have; {fix}")
+        return _kept(tables, name, model)
     if "@" in name:
         run, _, found = model_names.generation(tables, name, variant)
         _check_variant(name, run, variant)
@@ -62,10 +77,10 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
     if followed is not None:
         _check_variant(name, followed, variant)
         return followed
-    if game.source == catalog.EXECUTOR and SEPARATOR not in name:
+    if game.source == catalog.EXECUTOR and SEPARATOR not in name and _is_well_formed(name):
         return name  # A worker's own executor may have agents of any name.
-    hint = catalog.hint(name, game.agents, f"give one of {', '.join(game.agents)}, {FORMS}")
-    raise UnknownModel(f"{shown(name)} is neither an agent of {game.name} nor a run that has been started; {hint}")
+    hint = catalog.hint(name, [*game.agents, *named], f"give one of {', '.join(game.agents)}, {FORMS}")
+    raise UnknownModel(f"{shown(name)} is no agent of {game.name}, no model and no run that has been started; {hint}")
 
 
 def _check_variant(name: str, run: str, variant: str) -> None:

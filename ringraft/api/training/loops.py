@@ -60,7 +60,7 @@ from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 
-BODY = replace(loop.BODY, fields={**loop.BODY.fields, **continuation.FIELDS})
+BODY = replace(loop.BODY, fields={**league.taking_names(loop.BODY.fields), **continuation.FIELDS})
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
 CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
 FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
@@ -78,7 +78,7 @@ CHANGE = Object(
     },
     refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
-CHANGES = Checker(Object(CHANGEABLE))
+CHANGES = Checker(Object(league.taking_names(CHANGEABLE)))
 RECOVER = Object(
     {**NAMED, "to": Field(Integer(1), "Default: the generation that a collapse's problem names, else the strongest.")}
 )

@@ -59,6 +59,8 @@ def pairs_text(values: Mapping[str, Any]) -> str:
 
 def _member_name(member: Mapping[str, Any]) -> str:
     """Name a member as a command takes it."""
+    if member.get("name"):
+        return str(member["name"])
     if member["run"] and member["generation"]:
         return f"{member['run']}@{member['generation']}"
     return short_agent(member["agent"]) if member["agent"] else f"{member['run']} (no model yet)"

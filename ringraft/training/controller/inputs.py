@@ -44,6 +44,7 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
         return standing
     return replace(
         with_strength(standing, tables, loop),
+        has_gate=standing.has_gate and not league.is_exploiter(tables, loop),
         changes=_read_from_game(tables, loop, config) | unpacked_map(loop.changes),
         games=RunGames() if loop.is_endless else _read_games(tables, loop, Progress.of(config)),
         league=league.match_opponents(tables, loop),

@@ -2,7 +2,8 @@
 
 The league has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
 settings name (``api/training/league.py`` resolves those). The weights follow the newest matches against each member,
-and not the ratings, which hide circles. This is prioritized fictitious self-play.
+and not the ratings, which hide circles. This is prioritized fictitious self-play. A member that the settings name keeps
+at least an even part, whatever its score.
 
 1. ``update`` sends the league to the state, and ``state/training/decide/league.py`` records it.
 2. ``state/training/league.py`` draws each item's opponent: at the claim in an endless loop, else through
@@ -57,6 +58,13 @@ def priority(kind: MemberKind, score: float) -> float:
     """
     lead = abs(score - 0.5) if kind in FIXED_KINDS else score - 0.5
     return math.pow(0.5, lead / HALVING_SCORE)
+
+
+def is_exploiter(tables: Tables, loop: LoopRecord) -> bool:
+    """Return whether a loop trains only against named members. Its models then need not beat each other."""
+    settings = settings_of(loop)
+    plays_only_named = bool(settings.league) and settings.league_share == 1 and settings.league_size == 0
+    return plays_only_named and bool(_work_types(tables, loop))
 
 
 def update(tables: Tables, loop: LoopRecord) -> SetLeague | None:
@@ -245,6 +253,23 @@ def _weighted(
         # One even game on top keeps a few results from deciding too much.
         score = score_among(total, players, even_games=1)
         priorities.append(priority(member.kind, score) if _can_play(tables, loop, member) else 0.0)
-    scale = share * WEIGHT / sum(priorities) if any(priorities) else 0.0
-    weighted = [replace(member, weight=round(scale * own)) for member, own in zip(members, priorities, strict=True)]
+    parts = zip(members, _parts(members, priorities), strict=True)
+    weighted = [replace(member, weight=round(share * WEIGHT * part)) for member, part in parts]
     return (replace(best, weight=round(WEIGHT * (1 - share)) if any(priorities) else WEIGHT), *weighted)
+
+
+def _parts(members: Sequence[LeagueMember], priorities: Sequence[float]) -> list[float]:
+    """Divide 1 in proportion to the priorities, but give no named member that can play less than an even part."""
+    playing = {place: own for place, own in enumerate(priorities) if own}
+    parts = [0.0] * len(members)
+    even_part, left = 1 / max(1, len(playing)), 1.0
+    # Each part that is raised leaves less for the others, so the lowest priority goes first.
+    for place in sorted(playing, key=playing.__getitem__):
+        is_named = members[place].kind is not MemberKind.EARLIER
+        if is_named and left * playing[place] / sum(playing.values()) < even_part:
+            parts[place] = even_part
+            left -= even_part
+            del playing[place]
+    for place, own in playing.items():
+        parts[place] = left * own / sum(playing.values())
+    return parts

@@ -10,6 +10,7 @@ from ringraft.responses.training import LeagueRow
 from ringraft.state.records import League, LeagueMember, LoopRecord, MemberFault, MemberKind, Score
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops
+from ringraft.state.training.decide.agent_name import names_of
 from ringraft.state.training.league import POINT, rival_name
 from ringraft.training.ratings.statistics import between_two
 
@@ -53,6 +54,7 @@ def score_among(total: Score, players: int, *, even_games: int = 0) -> float:
 
 def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[LeagueRow]:
     weights = sum(member.weight for member in league.members) or 1
+    names = names_of(tables, loop.class_key)
     rows: list[LeagueRow] = []
     for member in league.members:
         total = sum_scores([] if member.kind is MemberKind.BEST else recent_scores(tables, loop, member))
@@ -61,6 +63,7 @@ def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[League
             {
                 "kind": member.kind.value,
                 "agent": member.agent or None,
+                "name": names.get(member.agent) if member.kind is MemberKind.MODEL else None,
                 "run": member.run or None,
                 "generation": member.generation or None,
                 "share": round(member.weight / weights, DIGITS),

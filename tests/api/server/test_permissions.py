@@ -224,6 +224,9 @@ async def test_a_reserved_model_is_refused_by_every_way_of_giving_a_setting(api,
     assert await status_of("/loop/start", **start, league=[uploaded]) == 403
     loop = (await ok(api.post("/loop/start", start, **sent_by("submitter"))))["id"]
     assert await status_of("/loop/set", id=loop, league=[uploaded]) == 403
+    assert await status_of("/elo/name", config="toy", agent=uploaded, name="my bot") == 200
+    assert await status_of("/loop/set", id=loop, league=["my bot"]) == 403
+    assert await status_of("/loop/start", **start, name="other", league=["my bot"]) == 403
     assert await status_of("/loop/set", id=loop, params={"book": uploaded}) == 200
     assert await status_of("/loop/set", "developer", id=loop, league=[uploaded]) == 200
     assert await status_of("/loop/set", id=loop, league=[uploaded, of_game], budget=5) == 200

@@ -37,6 +37,7 @@ class League(Run):
     def __init__(self, api, directory):
         super().__init__(api)
         self.directory, self.scores, self.trainings = directory, {}, 0
+        self.loses_gates = False
 
     async def add(self, text):
         folder = self.directory / hashlib.sha256(text.encode()).hexdigest()
@@ -54,7 +55,13 @@ class League(Run):
         elif item["origin"]["purpose"] == "rating":
             wins = round(self.scores.get(config["opponent"], 1 / config["num_players"]) * config["num_games"])
             body["result"] = {"wins": wins, "draws": 0, "losses": config["num_games"] - wins}
+        elif item["origin"]["purpose"] == "gate" and self.loses_gates:
+            body["result"] = {"wins": 0, "draws": 0, "losses": config["num_games"]}
         return body
+
+    async def claim_match(self):
+        await control(self.api.node)
+        return (await self.post("/work/claim", node_id="w1", work_types=["evaluation"]))["work"]
 
     async def reach(self, generation, key=KEY):
         """Run until this generation is the best model, and finish the item that was claimed then."""
@@ -105,15 +112,17 @@ async def test_half_of_the_items_play_earlier_models_of_a_pool_that_changes_slow
 
 @both_kinds
 @pytest.mark.parametrize("players", [2, 4])
-async def test_the_weights_follow_the_matches_against_each_member(run, kind, players):
+async def test_the_weights_follow_the_matches_but_a_named_member_keeps_its_part(run, kind, players):
     key = f"toy_{players}p"
-    await run.begin(kind, league=["random", "greedy"], league_size=1, num_players=players, num_games=48)
-    await run.reach(1, key)
-    run.scores = {"random": 1.0, "greedy": 0.0}
-    await run.reach(8, key)
-    best, earlier, beaten, winner = await run.pool()
-    assert (best["share"], earlier["score"], beaten["score"], winner["score"]) == (0.6, 0.5, 1.0, 0.0)
-    assert 0 < 100 * (beaten["share"] + winner["share"]) < earlier["share"] and 32 <= winner["games"] < 64
+    await run.begin(kind, league=["random", "greedy"], league_size=2, num_players=players, num_games=64)
+    await run.reach(2, key)
+    run.scores = {"random": 1.0, "greedy": 0.0, run.tables.generations[key, 2].model.hex(): 1.0}
+    await run.reach(5, key)
+    best, *earlier, beaten, winner = await run.pool()
+    assert (best["share"], beaten["score"], winner["score"]) == (0.6, 1.0, 0.0)
+    assert beaten["share"] == winner["share"] == 0.4 / 4, "a named member keeps an even part"
+    weaker, equal = sorted(earlier, key=lambda member: member["share"])
+    assert (weaker["score"], equal["score"]) == (1.0, 0.5) and 0 < 100 * weaker["share"] < equal["share"]
 
 
 @both_kinds
@@ -176,6 +185,34 @@ async def test_an_exploiter_follows_the_other_run_and_keeps_its_model(run, kind)
     ]
     kept = [one.files async for one in references(run.tables) if one.by.endswith(f"league of {KEY}:exploiter")]
     assert run.model(1) in kept[0]
+
+
+@both_kinds
+@pytest.mark.parametrize(("fields", "best"), [({}, 3), ({"gate": True}, 1), ({"league_size": 1}, 1)])
+async def test_an_exploiter_has_no_gate_against_itself_unless_it_asks_for_one(run, kind, fields, best):
+    await run.begin(kind, **{"league": ["greedy"], "league_share": 1, "league_size": 0} | fields)
+    run.scores, run.loses_gates = {"greedy": 0.75}, True
+    await run.until_after(3, "training")
+    while (item := await run.claim_match()) is not None:
+        await run.post("/work/complete", **await run.report(item))
+    assert run.tables.configs[KEY].model.hex() == run.model(best)
+    assert (await run.pool())[-1]["score"] == pytest.approx(0.75, abs=0.05)
+
+
+async def test_a_member_can_be_given_and_is_shown_by_its_name(run):
+    await run.begin("endless", name="main")
+    await run.reach(3, f"{KEY}:main")
+    first, second = (run.tables.generations[f"{KEY}:main", number].model.hex() for number in (1, 2))
+    names = {first: "old net (1).pt", second: "main", f"{second}@800": "deep", "f" * 64: "lost"}
+    for agent, name in names.items():
+        await run.post("/elo/name", config=KEY, agent=agent, name=name)
+    await run.begin("endless", league=["old net (1).pt"])
+    await run.post("/loop/set", id=run.loop, league=["old net (1).pt", "main"])
+    named, followed = (await run.pool())[1:]
+    assert (named["agent"], named["name"], followed["kind"]) == (first, "old net (1).pt", "run")
+    for name, word in (("deep", "simulations"), ("lost", "data pin"), ("old net (1)", "old net (1).pt")):
+        status, problem, _ = await run.api.post("/loop/set", {"id": run.loop, "league": [name]})
+        assert status == 422 and problem["detail"] == Naming("/league/0", word)
 
 
 async def test_a_followed_run_keeps_its_score_when_its_model_changes(run):
@@ -271,7 +308,7 @@ async def test_a_league_begins_and_ends_with_the_placeholder(run, kind):
         ("toy:main@9", ["no generation"]),
         ("toy_4p:wide", ["toy_4p", "toy_2p"]),
         ("f" * 64, ["data pin"]),
-        ("two words", ["a fixed agent"]),
+        ("two words", ["two words", "elo name"]),
     ],
 )
 async def test_a_bad_member_is_refused(run, member, words):
