@@ -14,7 +14,7 @@ import zipfile
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
-from ringraft.fleet.bare import image
+from ringraft.fleet.bare import host_driver, image
 from ringraft.fleet.bare.failure import give_up, is_of_pool
 from ringraft.fleet.bare.install import PLATFORM, Releases, torch_directory
 from ringraft.fleet.bare.supervisor import LOST_STOP_S, Lost, Supervisor
@@ -59,6 +59,8 @@ def _run(line: dict[str, Any], program: Path) -> int:
     # The built-in trainer uses the PyTorch of the Python that installs the release.
     if python := image.activate(directory, os.environ):
         _start_again(python, program)
+    if library := host_driver.prefer(directory, os.environ):
+        say(f"the image's libcuda does not work on this host, so programs get the host's: {library}")
     environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
     supervisor = Supervisor(
         voters, Releases(directory, voters), arguments, environment, line["lost_after_s"], keeps_reason=is_of_pool(line)
