@@ -19,8 +19,9 @@ from ringraft.worker.games import check
 from ringraft.worker.games.check import Step
 from ringraft.worker.machine import resources
 from ringraft.worker.machine.cuda import Cuda
-from ringraft.worker.machine.gpu_detection import detect, given_gpus
+from ringraft.worker.machine.gpu_detection import detect
 from ringraft.worker.task import Task
+from ringraft.worker.visibility import given_gpus
 
 STEPS_MAX, WARNINGS_MAX, TEXT_CHARS_MAX = 50, 15, 600
 """They keep a report within the size of an item's result."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.config import inherited_environment
+from ringraft.worker.visibility import CUDA, HIP, ROCR
 
 INHERITED: Final = frozenset({
     "LD_LIBRARY_PATH", "TZ",
@@ -20,6 +21,8 @@ INHERITED: Final = frozenset({
     "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
     # NVIDIA_ is not an inherited prefix, because NVIDIA_API_KEY is a credential.
     "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE",
+    # ROCm needs this for many of AMD's consumer cards.
+    "HSA_OVERRIDE_GFX_VERSION",
     "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
 })  # fmt: skip
 """The worker's variables that programs inherit. This is an allow-list, because any other may hold a credential."""
@@ -35,13 +38,13 @@ INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 def inherited(passed: Collection[str] = ()) -> dict[str, str]:
     """The variables that a program inherits from the worker: the allow-list, and those named in ``passed``.
 
-    The caller sets ``CUDA_VISIBLE_DEVICES``. ringraft's own variables, such as its token, are never included.
+    The caller sets those that choose GPUs. ringraft's own variables, such as its token, are never included.
     """
     return {
         name: value
         for name, value in inherited_environment().items()
         if (name in INHERITED or name in passed or name.startswith(INHERITED_PREFIXES))
-        and name != "CUDA_VISIBLE_DEVICES"
+        and name not in (CUDA, HIP, ROCR)
         and not name.startswith("RINGRAFT_")
     }
 

@@ -1,4 +1,4 @@
-"""Decides which GPUs a worker offers, from NVML, ``CUDA_VISIBLE_DEVICES`` and what the settings declare."""
+"""Decides which GPUs a worker offers, from NVML, its environment (``visibility``) and what the settings declare."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ringraft import gpu_models
 from ringraft.config import inherited_environment
 from ringraft.worker.machine import nvml, nvml_process
 from ringraft.worker.machine.nvml import Device, Gpu
+from ringraft.worker.visibility import CUDA, HIP, ROCR, given_amd_gpus, given_gpus
 
 GPUS_MAX: Final = 64
 """Maximum GPUs that the API accepts for one node."""
@@ -24,7 +25,7 @@ class Detection:
     """The detected GPUs that the worker offers, and the notes and errors about them for the operator."""
 
     gpus: dict[str, Gpu] = field(default_factory=dict)
-    """Keyed by the id used in ``CUDA_VISIBLE_DEVICES``."""
+    """Keyed by the id that ``visibility.gpu_variables`` takes."""
     failures: list[str] = field(default_factory=list)
     """Errors from a driver or card that does not respond."""
     differences: list[str] = field(default_factory=list)
@@ -70,24 +71,25 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
     return found
 
 
-def given_gpus() -> tuple[str, ...] | None:
-    """The entries of ``CUDA_VISIBLE_DEVICES`` before the first empty or negative one, or None if it is not set."""
-    value = inherited_environment().get("CUDA_VISIBLE_DEVICES")
-    if value is None:
-        return None
-    return tuple(takewhile(lambda name: name and not name.startswith("-"), map(str.strip, value.split(","))))
-
-
 def _unchecked(named: Sequence[Gpu]) -> Detection:
     if not named:
         return Detection()
-    given = given_gpus()
-    ids = map(str, range(len(named))) if given is None else takewhile(re.compile(r"\d|GPU-|MIG-").match, given)
+    ids, variables = _given_ids(named)
     gpus = (replace(gpu, vram_gb=_offered_gb(gpu)) for gpu in named)
     found = Detection(dict(zip(ids, gpus, strict=False)))
     if len(found.gpus) < len(named):
-        found.differences.append(f"{_listed(named)} declared, but CUDA_VISIBLE_DEVICES leaves {len(found.gpus)}")
+        found.differences.append(f"{_listed(named)} declared, but {variables} leaves {len(found.gpus)}")
     return found
+
+
+def _given_ids(named: Sequence[Gpu]) -> tuple[Iterable[str], str]:
+    """Return the ids that the worker's environment leaves for declared GPUs, and the variables that chose them."""
+    is_nvidia = any(gpu_models.card(gpu.name) and not gpu_models.is_other_vendor(gpu.name) for gpu in named)
+    if not is_nvidia and (amd_ids := given_amd_gpus()) is not None:
+        return amd_ids, " with ".join(name for name in (ROCR, HIP, CUDA) if name in inherited_environment())
+    if (given := given_gpus()) is None:
+        return map(str, range(len(named))), CUDA
+    return takewhile(re.compile(r"\d|GPU-|MIG-").match, given), CUDA
 
 
 def _visible(devices: Sequence[Device]) -> Detection:

@@ -37,7 +37,7 @@ class Gpus:
         self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False,
         recall: Callable[[int], None] = lambda token: None,
     ) -> None:  # fmt: skip
-        """``offered`` lists the GPUs as in the capabilities, and ``ids`` are their ``CUDA_VISIBLE_DEVICES`` ids.
+        """``offered`` lists the GPUs as in the capabilities, and ``ids`` are their ids (see ``visibility``).
 
         With ``isolate``, an item sees no GPU unless it requests one. ``recall`` stops the item with the given token
         when a lease needs the GPU that the item borrowed.

@@ -17,6 +17,7 @@ from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FI
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
 from ringraft.worker.task import METRICS_FILE, PROGRESS_FILE
+from ringraft.worker.visibility import gpu_variables
 
 REPLACEABLE: Final = frozenset(
     {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
@@ -42,7 +43,7 @@ def environment(
     from_worker, path = _of_worker(context.launcher, context.passed_variables)
     return {
         **from_worker,
-        **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
+        **gpu_variables(gpus),
         "PATH": path,
         "HOME": str(context.home),
         **dict.fromkeys(("USER", "LOGNAME"), _name_of(os.geteuid()) if context.user is None else context.user.name),

@@ -25,7 +25,6 @@ from ringraft.worker.executors import Executor
 from ringraft.worker.files.opened import Opened
 from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import populate
-from ringraft.worker.machine.gpu_detection import given_gpus
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Output, Steps
 from ringraft.worker.process import divergence
@@ -219,8 +218,7 @@ class Program:
 
         def variables(context: RunContext, link: Path | None) -> dict[str, str]:
             cpus = (self._item.get("requirements") or {}).get("cpus")
-            gpus = given_gpus() if self._gpus is None else self._gpus
-            found = environment(self._executor, context, gpus, cpus=cpus, link=link)
+            found = environment(self._executor, context, self._gpus, cpus=cpus, link=link)
             if own is not None:
                 found |= {**file_variables(context), **own}
             elif not self._executor.collect:

@@ -10,8 +10,10 @@ import pytest
 
 from ringraft.base.clock import ManualClock
 from ringraft.worker.executors import Executor, Executors
+from ringraft.worker.machine.gpu_detection import detect
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.runtime import Worker
+from ringraft.worker.visibility import gpu_variables
 from tests.waiting import until
 from tests.worker.fake_nvml import H100, Nvml
 from tests.worker.kit import WORKLOADS, Config
@@ -172,3 +174,42 @@ async def test_a_worker_whose_declared_card_has_no_driver_is_not_healthy(make, c
     [fault] = await until(lambda: worker.faults)
     assert "a declared GPU is missing" in fault and "Driver Not Loaded" in fault
     assert worker.status()["capabilities"]["gpus"] == [] and not bodies(cluster, "/work/claim")
+
+
+ROCR, HIP, CUDA = "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES"
+
+
+@pytest.mark.parametrize(
+    ("given", "cards"),
+    [
+        ({}, [{CUDA: "0"}, {CUDA: "1"}]),
+        ({ROCR: "2"}, [{ROCR: "2", CUDA: "0"}]),
+        ({HIP: "3", CUDA: "1"}, [{ROCR: "3", CUDA: "0"}]),
+        ({ROCR: "4,5,6", HIP: "2,0"}, [{ROCR: "6", CUDA: "0"}, {ROCR: "4", CUDA: "0"}]),
+        ({ROCR: "4,GPU-ab", CUDA: "GPU-ab,2,0"}, [{ROCR: "GPU-ab", CUDA: "0"}]),
+        ({ROCR: "2,3", CUDA: "2,3"}, [{CUDA: "2"}, {CUDA: "3"}]),
+        ({ROCR: "2", HIP: "2"}, [{ROCR: "2", CUDA: "0"}]),
+        ({ROCR: ""}, []),
+    ],
+)
+def test_amds_variables_choose_the_cards(monkeypatch, given, cards):
+    for name in (ROCR, HIP, CUDA):
+        monkeypatch.delenv(name, raising=False)
+    for name, value in given.items():
+        monkeypatch.setenv(name, value)
+    detection = detect({"gpus": [{"name": "MI300X"}] * 2})
+    assert [gpu_variables([card]) for card in detection.gpus] == cards
+    assert bool(detection.differences) == (len(cards) < 2)
+
+
+async def test_a_program_runs_on_the_amd_card_of_its_worker(make, cluster, monkeypatch):
+    monkeypatch.delenv(CUDA, raising=False)
+    for name, value in {ROCR: "2,5", HIP: "1", "HSA_OVERRIDE_GFX_VERSION": "11.0.0"}.items():
+        monkeypatch.setenv(name, value)
+    await make(Config(WORKLOADS, capabilities={"gpus": [{"name": "RX 7800 XT"}]})).start()
+    for done, needs in enumerate(({"gpu": {"count": 1}}, {}), 1):
+        cluster.add(f"i{done}", "environment", requirements=needs)
+        await until(lambda done=done: len(cluster.reports["complete"]) == done)
+    leased, unleased = (report["result"]["environment"] for report in cluster.reports["complete"])
+    assert [leased.get(name) for name in (ROCR, HIP, CUDA, "HSA_OVERRIDE_GFX_VERSION")] == ["5", None, "0", "11.0.0"]
+    assert [unleased.get(name) for name in (ROCR, HIP, CUDA)] == ["2,5", "1", None]
