@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base.problem_kinds import Kind
+from ringraft.base.setup_wait import setup_wait_in
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
 from ringraft.state.tables import Tables
@@ -126,7 +127,7 @@ def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Ite
 def waiting_items(tables: Tables) -> Iterator[Problem]:
     """Leased items that lack a file, or cannot upload theirs."""
     leased = {work_id: tables.items[work_id] for held in tables.indexes.leases.values() for work_id in held}
-    if waiting := [item for item in leased.values() if item.waiting]:
+    if waiting := [item for item in leased.values() if item.waiting and not setup_wait_in(item.waiting)]:
         first = min(waiting, key=lambda item: item.spec.seq)
         others = f" and {len(waiting) - 1} more are" if len(waiting) > 1 else " is"
         cause = f"item {first.spec.work_id}{others} {first.waiting}"

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any, Final
 
 from ringraft.base.problem_kinds import Kind
+from ringraft.base.setup_wait import setup_wait_in
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted
 from ringraft.scheduling import hangs
@@ -61,7 +62,8 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         notice: Notice | None = Notice("loop_failed", title, keys, settings.stuck_s)
         fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
         why = why_delayed(tables, loop)
-        if not why and (waiting := [item for item in live if item.waiting]):
+        waiting = [item for item in live if item.waiting and not setup_wait_in(item.waiting)]
+        if not why and waiting:
             why = f"its item {waiting[0].spec.work_id} is {waiting[0].waiting}"
             notice = Notice("loop_failed", title, keys, settings.stuck_s, tuple(item.spec.id for item in waiting))
         if held := min((shape.type_and_variant for shape in due if is_quarantined(tables, shape)), default=None):

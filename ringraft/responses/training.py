@@ -487,6 +487,16 @@ class Tournament(PlanStatus, TournamentFigures, total=False):
     standings: list[Standing]
 
 
+class LoopSetup(TypedDict):
+    """A worker on which items of a loop wait for the game's setup. It reports this about every 10 seconds."""
+
+    node_id: str
+    work_id: str
+    """One of those items. Its log has the setup's output."""
+    ran_s: int
+    last_line: str
+
+
 class LoopFigures(Report, Outcome, total=False):
     params: Json
     endless: bool
@@ -498,6 +508,8 @@ class LoopFigures(Report, Outcome, total=False):
     files: int
     campaigns: list[str]
     is_held_back: bool
+    setups: list[LoopSetup]
+    """Only while there are any, the longest first."""
     trainer_plays: bool
     games_from: str | None
     """The experiment whose games it trains on, as it was given."""

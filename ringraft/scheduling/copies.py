@@ -1,7 +1,8 @@
 """Which items get a second run (``state.queue.decide.copies``), and when a run that has lost is stopped.
 
-A free worker gets a copy of an item that its loop waits for, if the item is overdue or its holder is so much slower
-that the copy should end first. The first result counts, and nothing is stopped before there is one.
+A free worker gets a copy of an item that its loop waits for, if the item is overdue, or its holder is so much slower
+that the copy should end first, or is still in its setup (``setups.py``). The first result counts, and nothing is
+stopped before there is one.
 
 An item that seems to hang (``hangs.py``) gets a copy even if nothing waits for it. And a new worker with nothing to do
 gets a copy of some games, because it would otherwise never be measured. Such trials run one at a time.
@@ -15,8 +16,9 @@ from itertools import islice
 from statistics import median
 from typing import Final, NamedTuple
 
-from ringraft.scheduling import hangs, speeds
+from ringraft.scheduling import hangs, setups, speeds
 from ringraft.state.commands import Claim, EndCopy
+from ringraft.state.model import RUNNING
 from ringraft.state.queue.decide.claim import could_claim, spare_of
 from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
 from ringraft.state.queue.scheduling.kept import is_well, narrowed
@@ -68,8 +70,12 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
         behind += hangs.hung_among(tables, items, log_ms)
         if not _has_queue(tables, first) and is_awaited(tables, first, work_types, spare):
             behind += _behind_among(tables, items, worker, log_ms)
+            in_setup = [item for item in items if setups.is_in_long_setup(item)]
+            if in_setup and setups.is_set_up(tables, worker, new.class_key):
+                behind += in_setup
         if new.work_type == SELFPLAY and not speeds.self_play_of(tables, worker, new.class_key):
-            trials += items
+            # An item that has not started may need its one copy for a worker that is set up.
+            trials += [item for item in items if item.state is RUNNING]
     chosen = _allowed(tables, behind, worker)[: claim.max_items]
     if not chosen and trials and not tables.is_busy(worker) and not could_claim(tables, claim):
         return [] if _has_trial(tables) else _allowed(tables, trials, worker)[:1]
@@ -203,10 +209,21 @@ def end_copies(tables: Tables, log_ms: int) -> Iterator[EndCopy]:
 
 
 def _time_to_finish_ms(tables: Tables, beaten: CopyRecord) -> float:
-    """How long a beaten run may take. It goes on only to measure a worker that is new to it, or has fallen behind."""
+    """Return how long a beaten run may take.
+
+    It goes on only to finish its worker's setup, or to measure a worker that is new to it or has fallen behind.
+    """
     item = tables.items.get(beaten.id)
-    if item is None or item.spec.seq != beaten.seq or not _is_active(tables, item) or is_drained(tables, beaten.holder):
+    if item is not None and item.spec.seq != beaten.seq:
+        item = None
+    if is_drained(tables, beaten.holder) or (item is not None and not _is_active(tables, item)):
         return 0
+    if beaten.grant.started_wall_ms is None:
+        return math.inf  # Its end would stop the setup, which may outlast the item. The worker limits that time.
+    if item is None:
+        return 0
+    if beaten.was_first and item.end is not None and item.end.wall_ms <= beaten.grant.started_wall_ms:
+        return 0  # It was kept only for the setup.
     if not speeds.predecessors(tables, item):
         return FIRST_RUN_MS
     hung_ms = hangs.hung_ms(tables, item, beaten.holder)

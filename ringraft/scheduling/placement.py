@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from ringraft.scheduling import setups
 from ringraft.state.commands import FreeItem
-from ringraft.state.queue.scheduling.kept import is_well
+from ringraft.state.queue.scheduling.kept import freed, is_well
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 
@@ -31,6 +32,8 @@ def _is_worth_waiting(tables: Tables, training: Item, trainer: str, log_ms: int)
     since_ms = training.spec.retries.since_log_ms
     if log_ms - since_ms >= WAIT_MS_MAX or not is_well(tables, training.spec.shape, trainer):
         return False
+    if _is_behind_in_setup(tables, training, trainer):
+        return False
     held = [tables.items[work_id].spec.new for work_id in tables.indexes.leases.get(trainer, ())]
     if held and all(new.class_key and new.work_type != training.spec.new.work_type for new in held):
         return True
@@ -38,3 +41,12 @@ def _is_worth_waiting(tables: Tables, training: Item, trainer: str, log_ms: int)
     if pace is not None and pace.runs:
         since_ms = max(since_ms, pace.runs[-1].ended_log_ms)
     return log_ms - since_ms < IDLE_MS_MAX
+
+
+def _is_behind_in_setup(tables: Tables, training: Item, trainer: str) -> bool:
+    """Return whether the trainer is in a setup, and another worker that could run the training is set up."""
+    variant = training.spec.new.class_key
+    if not setups.is_setting_up(tables, trainer, variant):
+        return False
+    shape = freed(training).spec.shape
+    return any(setups.is_set_up(tables, worker, variant) and is_well(tables, shape, worker) for worker in tables.nodes)

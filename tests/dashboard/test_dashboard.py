@@ -562,6 +562,7 @@ async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, clu
         "id": "l", "state": "done", "board_type": "hex5", "num_players": 2, "config": "hex5_2p", "history": history,
         "generation": 1, "generations": 1, "first_generation": 2, "games": 4, "busy_s": {"selfplay": 14},
         "final": {"wins": 3, "draws": 0, "losses": 1, "scaled_score": 0.75},
+        "setups": [{"node_id": "w2", "work_id": "a", "ran_s": 420, "last_line": "<b>torch</b>"}],
     }  # fmt: skip
     await sign_in(page, cluster.nodes["n1"].url, "")
     await page.evaluate(
@@ -574,6 +575,7 @@ async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, clu
     assert all(
         part in text for part in ("1 of 1", "Same as the best", "Overtaken", "Abandoned", "75", "uploads included")
     )
+    assert "setup has run on w2 for 7" in text and "<b>torch</b>" in text
 
 
 async def test_repeated_games_are_warned_of_on_the_item_and_the_gauntlet(page, cluster):

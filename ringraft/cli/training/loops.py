@@ -52,7 +52,7 @@ STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
     "endless", "files", "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models",
-    "run_changes", "threshold", "trainer_plays", "unpriced_share", "verdict",
+    "run_changes", "setups", "threshold", "trainer_plays", "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -134,6 +134,7 @@ def _shown(report: Report) -> Report:
         "run": _run_of(report),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
+        "setup": "\n".join(plans.setup_lines(report)),
         "self-play": _held_back_text(report) if report.get("is_held_back") else None,
         "best": _best_text(report.get("best"), rated),
         "gate": _gate_text(report),

@@ -21,6 +21,7 @@ from ringraft.cli.support.output import (
     echo,
     echo_err,
     escape_controls,
+    format_duration,
     output_format,
     plural,
     print_ids,
@@ -54,6 +55,7 @@ NAMES = "agent_names"
 """The field of a plan that has its models' names. The rows of its tables get a copy."""
 BRIEF = ("id", "state", "best")
 """The fields that are printed above a summary."""
+SETUPS_SHOWN = 3
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
@@ -278,11 +280,23 @@ def _row(kind: Kind, row: Report) -> tuple[Any, ...]:
     return row["id"], row["state"], *own, age(row["created_at"]), why
 
 
+def setup_lines(report: Report) -> list[str]:
+    """Return a line for each of a loop's longest setups, and one that counts the rest."""
+    setups = report.get("setups", ())
+    lines = [
+        f"on {setup['node_id']} for {format_duration(setup['ran_s'])}: {setup['last_line']}"
+        for setup in setups[:SETUPS_SHOWN]
+    ]
+    if len(setups) > SETUPS_SHOWN:
+        lines.append(f"and on {len(setups) - SETUPS_SHOWN} more")
+    return lines
+
+
 async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
     """Wait for a gauntlet, tournament, CMA-ES search or training loop to end, and return its last status report.
 
-    A terminal gets a progress bar, and a log gets a line for each new activity. Both get a warning when an item fails
-    or cannot run, because the plan may keep retrying or waiting for a long time.
+    A terminal gets a progress bar, and a log gets a line for each new activity and each minute of a setup. Both get a
+    warning when an item fails or cannot run, because the plan may keep retrying or waiting for a long time.
     """
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
@@ -293,6 +307,7 @@ async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
         task, logged, said, warnings = bar.add_task("", total=None), "", "", GroupWarnings(client, plan_id)
         told: set[str] = set()
+        logged_setup: tuple[str, int] | None = None
         report: Report
         async for report in kind.subject(client).follow(plan_id):
             if report["state"] in ENDED:
@@ -303,9 +318,15 @@ async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
                 finished = sum(items.get(state, 0) for state in FINAL)
                 detail = f"{activity}, {finished} of {sum(items.values())} items done"
                 detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
+                if setups := report.get("setups"):
+                    detail = f"{activity}, setup {setup_lines(report)[0]}"
                 bar.update(task, completed=done, total=total, description=escape_controls(detail))
                 if activity != logged and not console.is_terminal:
                     echo_err(logged := activity)
+                setup_minute = (setups[0]["node_id"], setups[0]["ran_s"] // 60) if setups else None
+                if setup_minute not in (None, logged_setup) and not console.is_terminal:
+                    logged_setup = setup_minute
+                    echo_err(escape_controls(f"setup {setup_lines(report)[0]}"))
             elif report["state"] == "paused":
                 bar.update(task, description="paused")
             # An endless loop has no pending items for ``warnings`` to find.

@@ -9,10 +9,11 @@ from typing import Any, Final, cast
 
 from ringraft.base.outcomes import activity_of, outcome_of
 from ringraft.base.run_name import players_of
+from ringraft.base.setup_wait import setup_wait_in
 from ringraft.client.plans import ENDED
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
-from ringraft.responses.training import Loop, LoopReport
+from ringraft.responses.training import Loop, LoopReport, LoopSetup
 from ringraft.state.model import WindowSize
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
@@ -120,6 +121,8 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         why = why_delayed(tables, record) or stuck or _why_worker_waits(tables, record)
     if why:
         report["why"] = why
+    if setups := _running_setups(tables, record):
+        report["setups"] = setups
     if has_failed:
         report["failed_item"] = record.failed_item
     for entry in report.get("history", ()):
@@ -240,4 +243,16 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
 def _why_worker_waits(tables: Tables, record: LoopRecord) -> str | None:
     """Name an item of the loop that needs a missing file, or cannot upload its own."""
     live = live_items(tables, record.loop_id)
-    return next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
+    waiting = (item for item in live if item.waiting and not setup_wait_in(item.waiting))
+    return next((f"its item {item.spec.work_id} is {item.waiting}" for item in waiting), None)
+
+
+def _running_setups(tables: Tables, record: LoopRecord) -> list[LoopSetup]:
+    """Return one entry for each worker on which items of the loop wait for the setup, the longest first."""
+    by_worker: dict[str, LoopSetup] = {}
+    for item in live_items(tables, record.loop_id):
+        if item.grant is not None and (setup := setup_wait_in(item.waiting)):
+            node_id, work_id = item.grant.node_id, item.spec.work_id
+            entry = LoopSetup(node_id=node_id, work_id=work_id, ran_s=setup.ran_s, last_line=setup.last_line)
+            by_worker.setdefault(node_id, entry)
+    return sorted(by_worker.values(), key=lambda entry: entry["ran_s"], reverse=True)

@@ -110,11 +110,22 @@ export function view(report, { path: [, kind, id] }) {
     trouble && notice(report.state === "failed" ? "red" : "amber", linked(trouble, report.failed_item)),
     problemNotices(report.problems ?? []),
     report.is_held_back && notice("blue", whyHeldBack(report)),
+    setupNotices(report.setups ?? []),
     warningNotice(report, namerOf(report.models)),
     report.board_type && (kind !== "loop" || report.history)
       ? VIEWS[kind](report)
       : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
   ];
+}
+
+const SETUPS_SHOWN = 3;
+
+function setupNotices(setups) {
+  const lines = setups
+    .slice(0, SETUPS_SHOWN)
+    .map((setup) => `The setup has run on ${setup.node_id} for ${duration(setup.ran_s)}: ${setup.last_line}`);
+  if (setups.length > SETUPS_SHOWN) lines.push(`The setup also runs on ${setups.length - SETUPS_SHOWN} more.`);
+  return lines.map((line) => notice("blue", line));
 }
 
 const whyHeldBack = ({ settings }) =>

@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from typing import Any, Final
 from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.base.item_fields import GRACE_DEFAULT_S
+from ringraft.base.setup_wait import LINE_CHARS_MAX, SetupWait
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.traffic import CAUSE, loop_id_of
@@ -45,7 +46,7 @@ from ringraft.worker.attempt.states import (
     Stop,
     advance,
 )
-from ringraft.worker.attempt.waiting import Waiting, upload_wait
+from ringraft.worker.attempt.waiting import SETUP_EVERY_S, SETUP_FIRST_S, Waiting, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
@@ -352,7 +353,8 @@ class Attempt:
             return None
         assert self._executor.setup is not None
         try:
-            bundle = await services.bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
+            with self._reporting_setup(self._bundle):
+                bundle = await services.bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
         except SetupFailed as error:
             if await services.failover.should_release(self._item):
                 return self._pass_on()
@@ -363,6 +365,23 @@ class Attempt:
         self._context = replace(self._context, bundle=bundle)
         await services.bundles.evict()
         return None
+
+    @contextlib.contextmanager
+    def _reporting_setup(self, bundle: str) -> Iterator[None]:
+        """Show the time and the last line of the bundle's setup on the item, while one runs."""
+        timer: asyncio.TimerHandle
+
+        def report() -> None:
+            nonlocal timer
+            timer = self._loop.call_later(self.stretch * SETUP_EVERY_S, report)
+            if (ran_s := self._services.bundles.setup_ran_s(bundle)) is not None:
+                self._on_note(Wait(SetupWait(int(ran_s), self._log.last_line(LINE_CHARS_MAX)).text))
+
+        timer = self._loop.call_later(SETUP_FIRST_S, report)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
     def _on_note(self, text: str) -> None:
         """Show a ``Wait`` on the item, until the next note or the end of the step."""

@@ -14,6 +14,9 @@ from ringraft.worker.files.staging import Wait
 from ringraft.worker.reporting.reports import Cluster
 
 RETRY_S: Final = 5.0
+SETUP_FIRST_S: Final = 2.0
+SETUP_EVERY_S: Final = 10.0
+"""When an attempt first reports the setup that it waits for, and how often after that. Each report is a write."""
 LONG_HASH: Final = re.compile(r"\b([0-9a-f]{12})[0-9a-f]{52}\b")
 
 

@@ -114,6 +114,8 @@ class _Build:
     output: bytearray = field(default_factory=bytearray)
     seen_by: set[str] = field(default_factory=set)
     """The ids of the items that have received this build's result."""
+    setup_began_s: float | None = None
+    """When the bundle was unpacked and turned out to have a setup."""
     failed_s: float = 0.0
 
 
@@ -191,6 +193,13 @@ class Bundles:
         failed = self._failed.get(sha256)
         return failed is not None and time.monotonic() - failed.failed_s < within_s
 
+    def setup_ran_s(self, sha256: str) -> float | None:
+        """Return for how long the bundle's setup has been going on; None if it is not."""
+        build = self._building.get(sha256)
+        if build is None or build.setup_began_s is None:
+            return None
+        return time.monotonic() - build.setup_began_s
+
     async def prepare(self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog) -> Prepared:
         """Return the bundle, ready to run. Raises SetupFailed, TransferFailed, BundleError, ArgumentError.
 
@@ -260,6 +269,8 @@ class Bundles:
 
     async def _set_up(self, entry: Path, read_setup: ReadSetup, build: _Build, note: Callable[[str], None]) -> _Ready:
         setup, unpacked = await in_thread(self._unpack, entry, read_setup)
+        if setup is not None:
+            build.setup_began_s = time.monotonic()
         key = None if setup is None else await in_thread(setup_reuse.key_of, setup, entry / CODE, unpacked)
         if setup is None or key is None:
             return await self._record(entry, await self._run(entry, setup, unpacked, build))

@@ -6,7 +6,9 @@ import io
 import click
 import pytest
 
+from ringraft.base.setup_wait import SetupWait
 from ringraft.cli.training.generations import print_generations_csv
+from ringraft.problems.files import waiting_items
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.training import of_training
 from ringraft.problems.work import stuck_loops
@@ -71,6 +73,28 @@ async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(ru
     assert status["activity"] == "training"
     notify = run.api.node.settings.notify
     assert not [*of_training(run.tables), *of_lineages(run.tables), *stuck_loops(run.tables, notify)]
+
+
+@both_kinds
+@pytest.mark.parametrize("run", ["model", "state"], indirect=True)
+async def test_a_setup_shows_in_the_status_and_a_ready_worker_runs_the_training_meanwhile(run, kind):
+    await run.register("0.7.0")
+    started = await run.begin(kind)
+    timed = await run.until_after(1, "training")
+    await run.post("/work/start", work_id=timed["work_id"], token=timed["lease"]["token"])
+    await run.post("/work/complete", **await run.report(timed))
+    earlier = await run.until_after(2, "training")
+    await run.post("/work/release", work_id=earlier["work_id"], token=earlier["lease"]["token"])
+    [training] = (await run.post("/work/claim", node_id="new", work_types=["training"]))["items"]
+    lease = {"work_id": training["work_id"], "token": training["lease"]["token"]}
+    await run.post("/work/renew", node_id="new", leases=[lease | {"waiting": SetupWait(420, "torch: 2%").text}])
+
+    status = await run.get(f"/loop/status?id={started['id']}")
+    setup = {"node_id": "new", "work_id": training["work_id"], "ran_s": 420, "last_line": "torch: 2%"}
+    assert (status["setups"], status.get("why")) == ([setup], None)
+    assert not [*stuck_loops(run.tables, run.api.node.settings.notify), *waiting_items(run.tables)]
+    [copy] = (await run.post("/work/claim", node_id="w1", work_types=["training"]))["items"]
+    assert copy["work_id"] == training["work_id"]
 
 
 @both_kinds

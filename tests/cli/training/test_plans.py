@@ -96,6 +96,24 @@ def test_a_status_shows_the_voters_outcomes_and_activity(node, run_at):
     assert "step generation 2: gate" in lines_of(text) and text.split()[-1] == "undecided" and "activity" not in text
 
 
+def during_setup(ran_s, line, workers=1):
+    setups = [{"node_id": f"w{number}", "work_id": "a", "ran_s": ran_s, "last_line": line} for number in range(workers)]
+    return {"state": "running", "generation": 0, "activity": "training", "step": "judge", "items": {}, "setups": setups}
+
+
+def test_a_status_shows_the_longest_setups(node, run_at):
+    node.answers["GET", "/loop/status"] = (200, during_setup(420, "Downloading [red]torch", workers=5))
+    lines = lines_of(run_at(node.address, "loop", "status", "l")[1])
+    assert Naming("setup", "w0", "7", "Downloading [red]torch") in lines and "and on 2 more" in lines
+
+
+def test_a_wait_logs_a_setup_once_a_minute(node, run_at):
+    reports = iter([during_setup(2, "first"), during_setup(12, "second"), during_setup(62, "third")])
+    node.answers["GET", "/loop/status"] = lambda *_: (200, next(reports, {"state": "cancelled", "error": None}))
+    lines = run_at(node.address, *START, "--wait")[2].splitlines()
+    assert [line for line in lines if line.startswith("setup")] == [Naming("w0", "first"), Naming("w0", "third")]
+
+
 def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, run_at):
     elo, score = {"value": 171, "low": 100, "high": 240}, {"value": 0.73}
     node.answers["GET", "/loop/status"] = (200, {

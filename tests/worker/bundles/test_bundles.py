@@ -11,10 +11,12 @@ import pytest
 
 from ringraft.base.bundle import pack
 from ringraft.base.endings import SETUP_FAILED
+from ringraft.base.setup_wait import setup_wait_in
 from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.training.controller.failures import FIRST_WAIT_MS
+from ringraft.worker.attempt import driver
 from ringraft.worker.bundles import cache, setup_failover
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.files import workdir
@@ -96,6 +98,28 @@ async def test_items_share_one_setup_and_not_their_scratch_files(start, bundle, 
     await start()
     assert await printed(cluster, "c") == ["on", "first"]
     assert (tmp_path / "runs").read_text() == "run\n"
+
+
+async def test_a_setup_reports_its_last_line_until_it_ends(start, bundle, cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(driver, "SETUP_FIRST_S", 0.01)
+    monkeypatch.setattr(driver, "SETUP_EVERY_S", 0.01)
+    reasons, post = [], cluster.post
+
+    async def noting_reasons(path, body, **options):
+        if path == "/work/renew":
+            reasons.extend(lease["waiting"] for lease in body["leases"] if "waiting" in lease)
+        return await post(path, body, **options)
+
+    monkeypatch.setattr(cluster, "post", noting_reasons)
+    setup = f"printf 'torch 1%%\\rtorch 2%%'; until [ -e {tmp_path}/go ]; do sleep .05; done"
+    script = f"until [ -e {tmp_path}/end ]; do sleep .05; done"
+    cluster.add("a", "stage", {"script": script}, game=bundle(setup=setup))
+    await start()
+    await until(lambda: any(setup.last_line == "torch 2%" for setup in filter(None, map(setup_wait_in, reasons))))
+    (tmp_path / "go").touch()
+    await until(lambda: cluster.state("a") == "RUNNING" and reasons[-1] == "")
+    (tmp_path / "end").touch()
+    assert await printed(cluster, "a") == []
 
 
 async def test_a_virtual_environment_made_by_the_setup_works(start, bundle, cluster):
