@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from statistics import median
 from typing import Final
 
-from ringraft.games.work_types import STAGE_NAMES
 from ringraft.scheduling import speeds
 from ringraft.state.commands import TimeOut
 from ringraft.state.model import Purpose
@@ -22,6 +21,7 @@ from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
 from ringraft.state.training.timings import STAGES, Size, size_of
 
@@ -55,8 +55,8 @@ def hung_ms(tables: Tables, item: Item, worker: str) -> float:
 def _batches_of(tables: Tables, item: Item) -> float:
     """Return how many times ``parallel_games`` an item has, and at least 1. It is 1 if its stage declares none."""
     new = item.spec.new
-    game = game_of(tables, new.work_type, new.class_key)
-    if game is None or not game.declaration.plays_in_batches(stage := STAGE_NAMES[new.work_type]):
+    game, stage = game_of(tables, new.work_type, new.class_key), STAGES_WITH_GAMES.get(new.work_type)
+    if game is None or stage is None or not game.declaration.plays_in_batches(stage):
         return 1
     return max(1, size_of(tables, item).games / game.declaration.parallel_games[stage])
 

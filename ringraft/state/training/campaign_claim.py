@@ -19,6 +19,7 @@ from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
 from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
+from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
 from ringraft.state.training.loops import loop_id_of
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
@@ -27,7 +28,6 @@ SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
 LOOP_TURNS_SINCE = 11
 FULL_ITEMS_SINCE = 11
-STAGE_OF_GAMES = {"selfplay": "selfplay", "evaluation": "match"}
 
 
 def could_create_item(tables: TrainingTables, op: Claim, spare: FreeCapacity) -> bool:
@@ -178,7 +178,7 @@ class CampaignItemFactory:
         """Return the games that fill an engine which plays in batches; 0 for any other campaign."""
         if self._tables.version < FULL_ITEMS_SINCE or order.unit != "num_games":
             return 0
-        game, stage = game_of(self._tables, order.work_type, order.class_key), STAGE_OF_GAMES.get(order.work_type)
+        game, stage = game_of(self._tables, order.work_type, order.class_key), STAGES_WITH_GAMES.get(order.work_type)
         if game is None or stage is None:
             return 0
         declared = game.declaration

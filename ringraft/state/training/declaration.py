@@ -10,6 +10,8 @@ import msgpack
 
 from ringraft.state.payloads import unpacked_map
 
+STAGES_WITH_GAMES: Final = {"selfplay": "selfplay", "evaluation": "match"}
+"""By work type, the stages that may declare ``parallel_games``."""
 _STORED_NAMES: Final = {"loop_defaults": "loop"}
 _ALWAYS_STORED: Final = ("players", "stages", "params", "weights")
 """Voters of earlier releases expect these. Any other field is left out if it has its default."""
