@@ -129,9 +129,11 @@ def _gpu_steps(game: manifest.Manifest, report: check.Report, meter: GpuMeter) -
 
 def _result(steps: Sequence[Step], warnings: Sequence[str] = ()) -> dict[str, Any]:
     loads = (step.result for step in steps if step.name.startswith(check.FULL_LOAD) and step.result)
+    load: Mapping[str, Any] = next(loads, {})
     kept = steps if len(steps) <= STEPS_MAX else sorted(steps, key=lambda step: step.state != "failed")[:STEPS_MAX]
     return {
         "steps": [asdict(replace(step, detail=step.detail[:TEXT_CHARS_MAX], result=None)) for step in kept],
         "warnings": [text[:TEXT_CHARS_MAX] for text in warnings[:WARNINGS_MAX]],
-        "games_per_hour": next((load["games_per_hour"] for load in loads), None),
+        "games_per_hour": load.get("games_per_hour"),
+        "games_per_item": load.get("games_per_item"),
     }

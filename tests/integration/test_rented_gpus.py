@@ -70,7 +70,7 @@ def test_a_sound_machine_passes_is_measured_and_takes_no_other_work(trial, clust
     code, report = trial("--game", game(tmp_path / "game", share=0.5), gpu_count=2, price_max_per_hour=1)
     passed = steps(report, "ok")
     assert code == 0 and {"boot", "join", "cuda", "file", "setup", "train on the GPU", "give back"} <= passed.keys()
-    assert passed["selfplay at full load"] == "16 games with a model; items at once: 4"
+    assert passed["selfplay at full load"].endswith("with a model; items at once: 4") and report["games_per_item"] == 20
     assert report["games_per_dollar"] == pytest.approx(report["games_per_hour"] / report["price_per_hour"], abs=0.1)
     assert report["spend"] > 0 and cluster.item("other")["state"] == "PENDING"
     cluster.cli("work", "cancel", "other")

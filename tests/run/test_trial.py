@@ -1,6 +1,7 @@
 """The rented worker's part of ``pool try``."""
 
 import json
+import re
 import subprocess
 import sys
 
@@ -40,5 +41,6 @@ def test_a_game_is_measured_on_all_cards_and_a_stage_that_runs_on_the_cpu_fails(
     steps = {step["name"]: step for step in result["steps"]}
     assert (steps["selfplay on the GPU"]["state"], steps["train on the GPU"]["state"]) == ("ok", "failed")
     measured = steps["selfplay at full load"]
-    assert measured["detail"] == "8 games with a model; items at once: 4"
-    assert result["games_per_hour"] == pytest.approx(8 * 3600 / measured["seconds"], rel=0.01)
+    [seconds] = re.findall(r"^20 games in (\S+) s with a model; items at once: 4$", measured["detail"])
+    assert result["games_per_item"] == 20
+    assert result["games_per_hour"] == pytest.approx(80 * 3600 / float(seconds), rel=0.06)

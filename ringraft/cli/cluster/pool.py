@@ -113,7 +113,7 @@ OFFERS = Rows("items", {
 @games_option
 @param_option
 @click.option("--play-s", type=click.IntRange(1, 3600), metavar="S", default=60, show_default=True,
-              help="About how long the measured self-play should last.")  # fmt: skip
+              help="How long to time self-play. A slow game gets longer.")  # fmt: skip
 @click.option("--limit-s", type=click.IntRange(1, 86_400), metavar="S", default=7200, show_default=True,
               help="Give the machine back after this time at the latest.")  # fmt: skip
 @click.option("--any-image", is_flag=True, help="Rent even if the image's name says that it cannot work.")
@@ -155,7 +155,8 @@ async def try_(
 def _print_trial(report: Answer) -> None:
     failed = [f"{step['name']}: {step['detail']}" for step in report["steps"] if step["state"] == "failed"]
     skipped = ", ".join(step["name"] for step in report["steps"] if step["state"] == "skipped")
-    rates = ((name, report[name.replace(" ", "_")]) for name in ("games per hour", "games per dollar"))
+    names = ("games per item", "games per hour", "games per dollar")
+    rates = ((name, report[name.replace(" ", "_")]) for name in names)
     fields = [
         ("result", f"failed at {failed[0]}" if failed else "passed"),
         ("skipped", skipped),

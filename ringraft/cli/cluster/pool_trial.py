@@ -58,6 +58,8 @@ class Report:
     warnings: list[str] = field(default_factory=list)
     host: str | None = None
     price_per_hour: float | None = None
+    games_per_item: int | None = None
+    """The size of a loop's self-play items, for which the two rates hold."""
     games_per_hour: float | None = None
     games_per_dollar: float | None = None
     spend: float = 0.0
@@ -230,6 +232,7 @@ class Trial:
             self._record(step["name"], step["state"], step["detail"], step["seconds"])
         self._warn(*result["warnings"])
         report.games_per_hour = result["games_per_hour"] if report.ok else None
+        report.games_per_item = result.get("games_per_item") if report.ok else None
         if report.games_per_hour and report.price_per_hour:
             report.games_per_dollar = round(report.games_per_hour / report.price_per_hour, 1)
 

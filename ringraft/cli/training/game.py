@@ -40,6 +40,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
     """Run a game's setup and stages locally, as a worker would.
 
     No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
+    Self-play that takes seconds is also timed at several sizes, and a warning says if larger items would save time.
 
     \b
     Examples:
@@ -60,6 +61,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
         num_games,
         checked_params(directory, pairs),
         boards=checked_boards(directory, boards),
+        times_sizes=True,
         check_seats=check_seats,
     )
     report = checking.check(directory, options)

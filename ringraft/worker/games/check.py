@@ -24,23 +24,21 @@ from ringraft.games import manifest, viewer
 from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats
 from ringraft.state.training.match_counts import COUNTS
 from ringraft.state.training.results import is_viewer_file
 from ringraft.worker.bundles.cache import run_setup
-from ringraft.worker.executors import Executor, Setup
+from ringraft.worker.executors import Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.artifacts import Found, find_artifacts
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, scan
 from ringraft.worker.files.trainer_state import check_size
-from ringraft.worker.games import stage, unread
-from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.games import stage, timing, unread
+from ringraft.worker.games.slot import Slot
+from ringraft.worker.games.timing import Timing
 from ringraft.worker.plan import UNREAD_INPUTS
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import Finished
-from ringraft.worker.process.supervisor import Program
-from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.task import artifact
@@ -58,8 +56,7 @@ SEEDS_S: Final = 60.0
 RECORD_BYTES_MIN: Final = 128
 """A smaller file of a match may be a summary, which different games can share."""
 FULL_LOAD: Final = "selfplay at full load"
-GROWTH_MAX, LOAD_GAMES_MAX = 8, 10_000
-"""A round at full load that was too short is repeated with at most so many times the games, and so many a program."""
+TIMING: Final = "selfplay at several sizes"
 OWN_PYTHON: Final = (
     ". The check finds Python on this terminal's PATH: activate the workers' environment here, "
     "or install the package in setup"
@@ -131,6 +128,8 @@ class Options:
     full_load: Sequence[tuple[str, ...]] = ()
     full_load_s: float = 0.0
     """To measure self-play: the GPUs of each program that plays at the same time, and for about how long."""
+    times_sizes: bool = False
+    """Whether to time self-play at several sizes, if that may lead to advice. ``full_load`` always does."""
     check_seats: Callable[[Play, int, int], Seating | None] | None = None
     """``training.ratings.seating.check_seats``, for a check that also plays an agent against itself."""
     boards: Sequence[str] = ()
@@ -265,6 +264,8 @@ class _Trial:
         self._begun_ns = time.time_ns()
         self._players = game.players[0]
         self._runs = itertools.count()
+        self._selfplay_s = 0.0
+        """The time of the last run of ``_selfplay``. It has a model if the game trains one."""
 
     def setup(self) -> bool:
         """Run the setup command, if there is one. Return False if it failed."""
@@ -289,7 +290,7 @@ class _Trial:
         return step.state == "ok"
 
     def stages(self, game: Manifest, players: int, *, is_first: bool) -> None:
-        """Run every stage of one variant, in the order of a training loop. Only the first is measured at full load."""
+        """Run every stage of one variant, in the order of a training loop. Only the first is timed."""
         self._game, self._players = game, players
         stages, agents = self._game.stages, self._game.agents
         self._totals = dict.fromkeys(manifest.TOTALS, 0)
@@ -318,43 +319,94 @@ class _Trial:
                 self._check_seats(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
-        if self._options.full_load and self._report.ok and is_first:
-            self._report.steps.append(self._measure({"model": model} if model else {}))
+        if "selfplay" in stages and self._report.ok and is_first:
+            asyncio.run(self._time_selfplay({"model": model} if model else {}))
 
-    def _measure(self, config: Mapping[str, Any]) -> Step:
-        """Play more games each round, until one lasts long enough that the programs' start counts for little."""
-        declared, name, each = self._game.stages["selfplay"], self._named(FULL_LOAD), self._options.num_games
-        wanted_s = min(self._options.full_load_s, (declared.timeout_s or math.inf) / 2)
-        config = {
-            **config,
-            "board_type": self._game.board_type,
-            "num_players": self._players,
-            "params": self._overrides(declared),
-        }
-        while True:
-            self._options.on_step(f"{name}, {each} games each")
-            started = time.monotonic()
-            endings = asyncio.run(self._play_at_once({**config, "num_games": each}))
-            seconds, games = time.monotonic() - started, 0
-            for ending in endings:
-                if not isinstance(ending, Finished):
-                    return Step(name, "failed", f"with {len(endings)} at once: {ending.error}", round(seconds, 2))
-                games += ending.result["games"]
-            if seconds >= wanted_s / 2 or each >= LOAD_GAMES_MAX or "num_games" not in declared.placeholders:
-                model = "with a model" if "model" in config else "without a model"
-                detail = f"{games} games {model}; items at once: {len(endings)}"
-                return Step(name, "ok", detail, round(seconds, 2), {"games_per_hour": round(3600 * games / seconds, 1)})
-            each = min(LOAD_GAMES_MAX, round(each * min(GROWTH_MAX, wanted_s / seconds)))
+    async def _time_selfplay(self, config: Mapping[str, Any]) -> None:
+        """Time self-play at several sizes, add the step to the report, and warn if larger items would save time."""
+        declared, options = self._game.stages["selfplay"], self._options
+        takes_size = "num_games" in declared.placeholders
+        may_advise = takes_size and declared.parallel_games is None
+        is_slow = self._selfplay_s >= timing.FIXED_S_MIN
+        if not options.full_load and not (options.times_sizes and may_advise and is_slow):
+            return
+        name = self._named(FULL_LOAD if options.full_load else TIMING)
+        loop_games = timing.loop_item_games(self._game)
+        sizes = timing.sizes_to_time(loop_games, with_larger=may_advise) if takes_size else [loop_games]
+        limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * self._selfplay_s)
+        slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", options.gpus)]
+        errors: dict[int, str] = {}
 
-    async def _play_at_once(self, config: Mapping[str, Any]) -> list[Finished | AttemptFailure]:
-        async def play(gpus: tuple[str, ...]) -> Finished | AttemptFailure:
-            context = self._context()
+        async def play(games: int, left_s: float) -> Timing | None:
+            options.on_step(f"{name}, {games} games")
+            outcome = await self._play_at_once(slots, {**config, "num_games": games}, left_s)
+            if isinstance(outcome, AttemptFailure):
+                errors[games] = outcome.error
+                return None
+            if outcome is None:
+                options.on_step(f"{name}: its time is up, so that item was ended")
+            return outcome
+
+        started = time.monotonic()
+        try:
+            by_size = {}
+            # A worker starts a warm command only once, so its first item is not timed.
+            if not declared.warm or await play(sizes[0], math.inf if options.full_load else limit_s):
+                by_size = await timing.time_sizes(play, sizes, loop_games, limit_s, needs_rate=bool(options.full_load))
+            if options.full_load and loop_games in by_size:
+                by_size[loop_games] = await timing.repeat(play, loop_games, by_size[loop_games], options.full_load_s)
+        finally:
+            for slot in slots:
+                await slot.close()
+        step = self._timing_step(name, by_size, errors, has_model="model" in config)
+        self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
+        if advice := timing.advice(self._game, by_size):
+            self._report.warnings.append(advice)
+
+    def _timing_step(self, name: str, by_size: dict[int, Timing], errors: dict[int, str], *, has_model: bool) -> Step:
+        """Return the step that shows the timings. At full load, its result has the rate at the size of a loop."""
+        loop_games, at_once = timing.loop_item_games(self._game), len(self._options.full_load)
+        for games, error in errors.items():
+            if at_once and games <= loop_games:
+                return Step(name, "failed", f"with {at_once} items of {games} games at once: {error}")
+            self._report.warnings.append(f"selfplay failed with {games} games, so it was not timed further: {error}")
+        if not by_size:
+            return Step(name, "skipped", "no item was completed in time")
+        if not at_once:
+            return Step(name, "ok", timing.summary(by_size))
+        item = timing.at_size(by_size, loop_games)
+        model = "with a model" if has_model else "without a model"
+        detail = f"{timing.summary(by_size)} {model}; items at once: {at_once}"
+        if loop_games not in by_size:
+            detail += f"; the rate for a loop's {loop_games:,} games is an estimate: raise --play-s to measure it"
+        result = {"games_per_hour": round(3600 * at_once / item.game_s, 1), "games_per_item": loop_games}
+        return Step(name, "ok", detail, result=result)
+
+    async def _play_at_once(
+        self, slots: Sequence[Slot], config: Mapping[str, Any], limit_s: float
+    ) -> Timing | AttemptFailure | None:
+        """Play one item on each slot. Return their mean games and their time, or None if ``limit_s`` has passed."""
+        declared = self._game.stages["selfplay"]
+        variant = {"board_type": self._game.board_type, "num_players": self._players}
+        config = {**config, **variant, "params": self._overrides(declared)}
+        timeout_s = min(filter(math.isfinite, (limit_s, declared.timeout_s or math.inf)), default=None)
+        contexts = [self._context() for _ in slots]
+
+        async def play(slot: Slot, context: RunContext) -> Finished | AttemptFailure:
             item = {"work_id": f"load-{context.run.name}", "work_type": "selfplay", "config": dict(config)}
-            ending = await self._attempt(item, self._game.stages["selfplay"], context, gpus)
-            await asyncio.to_thread(shutil.rmtree, context.run, ignore_errors=True)
-            return ending
+            with self._log() as log:
+                return await slot.run({**item, "requirements": declared.requirements}, context, log, timeout_s)
 
-        return await asyncio.gather(*map(play, self._options.full_load))
+        started = time.monotonic()
+        endings = await asyncio.gather(*map(play, slots, contexts))
+        seconds, games = time.monotonic() - started, 0
+        for context in contexts:
+            await asyncio.to_thread(shutil.rmtree, context.run, ignore_errors=True)
+        for ending in endings:
+            if not isinstance(ending, Finished):
+                return None if seconds >= limit_s else ending
+            games += ending.result["games"]
+        return Timing(games / len(slots), seconds)
 
     def _check_seed(self, files: list[str], config: Mapping[str, Any]) -> None:
         """Repeat the self-play that wrote ``files`` with another seed. Only a failure is a step of the report."""
@@ -498,6 +550,7 @@ class _Trial:
         result, train = self._run(name, "selfplay", config), self._game.stages.get("train")
         if result is None:
             return []
+        self._selfplay_s = self._report.steps[-1].seconds
         rows = result.get("rows")
         self._totals["total_games"] += result["games"]
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0
@@ -645,21 +698,11 @@ async def attempt(
     gpus: tuple[str, ...] | None = None,
 ) -> Finished | AttemptFailure:
     """Run one item's stage under the worker's supervisor, with ``gpus`` as in ``Options``. Nothing stays running."""
-    executor, pool = stage.with_stage(Executor(item["work_type"])), WarmPool(Gpus((), ()), slots=1, idle_s=0)
-    count = math.ceil(gpu_count((item.get("requirements") or {}).get("gpu")))
-    if gpus is not None or not count:
-        gpus = (gpus or ())[:count]
-    program = Program(executor, {**item, "lease": {"token": 0}}, context, log, gpus)
+    slot = Slot(item["work_type"], gpus)
     try:
-        await program.start(pool)
-        if await program.wait_for(timeout_s) is None:
-            name = STAGE_NAMES[item["work_type"]]
-            return AttemptFailure(f"{name} ran longer than its timeout_s of {timeout_s:g}", True)
-        return program.ending()
+        return await slot.run(item, context, log, timeout_s)
     finally:
-        program.release()
-        await pool.close()
-        await context.launcher.close()
+        await slot.close()
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:

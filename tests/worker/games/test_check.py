@@ -1,6 +1,7 @@
 """``game init`` and ``game check``, and training of the template game."""
 
 import json
+import math
 import runpy
 from argparse import Namespace
 
@@ -9,11 +10,13 @@ import pytest
 from ringraft.base import shipped
 from ringraft.cli.main import main
 from ringraft.games import manifest
-from ringraft.worker.games import check
+from ringraft.worker.games import check, timing
 
 
 @pytest.fixture
 def cli(monkeypatch, capsys):
+    monkeypatch.setattr(timing, "FIXED_S_MIN", math.inf)  # A busy machine makes any start slow.
+
     def run(*arguments):
         monkeypatch.setattr("sys.argv", ["ringraft", "game", *map(str, arguments)])
         with pytest.raises(SystemExit) as caught:

@@ -1,0 +1,55 @@
+"""Runs a game's items under the worker's supervisor, but without a worker."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.base.endings import AttemptFailure
+from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.matching import gpu_count
+from ringraft.worker.executors import Executor
+from ringraft.worker.games import stage
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.process.run_context import RunContext
+from ringraft.worker.process.run_files import Finished
+from ringraft.worker.process.supervisor import Program
+from ringraft.worker.process.warm import WarmPool
+from ringraft.worker.reporting.logs import ItemLog
+
+WARM_IDLE_S: Final = 86_400.0
+
+
+class Slot:
+    """Runs items of one work type in turn. A warm process stays between them, until ``close``."""
+
+    def __init__(self, work_type: str, gpus: tuple[str, ...] | None) -> None:
+        """An item gets as many of ``gpus`` as it asks for. With None, it sees all GPUs if it asks for any."""
+        self._executor = stage.with_stage(Executor(work_type))
+        self._gpus = gpus
+        self._pool = WarmPool(Gpus((), ()), slots=1, idle_s=WARM_IDLE_S)
+        self._launcher = Launcher()
+
+    async def run(
+        self, item: Mapping[str, Any], context: RunContext, log: ItemLog, timeout_s: float | None
+    ) -> Finished | AttemptFailure:
+        gpus, count = self._gpus, math.ceil(gpu_count((item.get("requirements") or {}).get("gpu")))
+        if gpus is not None or not count:
+            gpus = (gpus or ())[:count]
+        context = replace(context, launcher=self._launcher)
+        program = Program(self._executor, {**item, "lease": {"token": 0}}, context, log, gpus)
+        try:
+            await program.start(self._pool)
+            if await program.wait_for(timeout_s) is None:
+                name = STAGE_NAMES[item["work_type"]]
+                return AttemptFailure(f"{name} ran longer than its timeout_s of {timeout_s:g}", True)
+            return program.ending()
+        finally:
+            program.release()
+
+    async def close(self) -> None:
+        await self._pool.close()
+        await self._launcher.close()
