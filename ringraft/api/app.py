@@ -76,6 +76,7 @@ from ringraft.api.work.output_sync import OUTPUT_SYNC, OUTPUT_SYNC_DEADLINE_S, O
 from ringraft.auth.principals import Credentials, Role
 from ringraft.base.clock import STEADY
 from ringraft.base.loops import Loops
+from ringraft.problems.gpu_load import SelfPlayLoads
 from ringraft.problems.listing import LOOK_S
 from ringraft.problems.strength import RATINGS_EVERY_S
 from ringraft.replica.replica import Replica
@@ -229,7 +230,8 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("release_faults", ASK_S, app[RELEASE_FAULTS].run, deadline_s=ASK_DEADLINE_S)
     loops.every("refused_joins", ASK_S, app[REFUSED_JOINS].run, deadline_s=ASK_DEADLINE_S)
     loops.every("problems", LOOK_S, service.problems.look)
-    of_gpus = service.problems.polled(lambda: problems.of_gpus(service))
+    loads = SelfPlayLoads()
+    of_gpus = service.problems.polled(lambda: problems.of_gpus(service, loads))
     loops.every("idle_gpus", LOOK_S, of_gpus, at_least_s=lambda: service.node.membership.pace_s)
     loops.every("voter_health", LOOK_S, service.problems.polled(lambda: problems.of_voters(service)))
     loops.every("digests", digests.EVERY_S, service.problems.polled(digests.DigestCheck(service).problems))

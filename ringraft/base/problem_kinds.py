@@ -208,6 +208,11 @@ class Kind(StrEnum):
         "Over the last {recent_trainings} trainings, most games left the window unused.",
     )
     GAMES_WORN_OUT = "games_worn_out", Area.TRAINING, "Each game is trained on more than {times_trained_max} times."
+    GPUS_UNDERUSED = (
+        "gpus_underused",
+        Area.TRAINING,
+        "A loop's self-play [leaves its GPUs mostly idle](../training-problems.md#gpus-that-are-mostly-idle).",
+    )
     LINEAGE_SHARED = (
         "lineage_shared",
         Area.TRAINING,

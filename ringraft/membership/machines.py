@@ -16,7 +16,7 @@ IDLE_PERCENT: Final = 5
 WORK_IDS_MAX: Final = 8
 """Maximum number of work ids that are listed for one GPU or machine."""
 FIGURE_MAX: Final = 1e12
-MEASURES: Final = ("percent", "vram_gb", "vram_used_gb", "celsius", "errors", "idle_s", "unused_s")
+MEASURES: Final = ("percent", "vram_gb", "vram_used_gb", "celsius", "errors", "idle_s", "unused_s", "power_percent")
 
 
 def is_idle(percent: float | None, *, is_held: bool) -> bool:

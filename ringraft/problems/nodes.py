@@ -198,7 +198,7 @@ def distrusted_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Pr
             yield Problem(Kind.NODE_DISTRUSTED, one.node_id, INFO, cause, fix, page, one.wall_ms)
 
 
-def _is_unused(gpu: GpuUse, settings: NotifySettings) -> bool:
+def is_unused(gpu: GpuUse, settings: NotifySettings) -> bool:
     return (gpu.measures["unused_s"] or 0) > min(UNUSED_S, settings.idle_s)
 
 
@@ -209,7 +209,7 @@ def unused_gpus(
 
     While most leased GPUs are in use, one of ``loop_items`` that leaves its GPU idle hangs, which has its own cure.
     """
-    found = [(one, gpu) for one in machines if one.is_up for gpu in one.gpus if _is_unused(gpu, settings)]
+    found = [(one, gpu) for one in machines if one.is_up for gpu in one.gpus if is_unused(gpu, settings)]
     if not found:
         return
     names = list(dict.fromkeys(one.member.node_id for one, _ in found))
@@ -238,7 +238,7 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings, lockstep: s
     count, cost, names, holders = 0, 0.0, [], []
     for one in machines:
         gpus = [gpu for gpu in one.gpus if gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s]
-        idle = sum(not _is_unused(gpu, settings) for gpu in gpus)
+        idle = sum(not is_unused(gpu, settings) for gpu in gpus)
         if idle and one.is_up and one.cost_per_hour and not one.member.resources.get(GPU_FAULT_KEY):
             holders += [work_id for gpu in gpus for work_id in gpu.work_ids]
             count, cost = count + idle, cost + one.cost_per_hour * idle / len(one.gpus)

@@ -72,6 +72,7 @@ class GpuMeasures(TypedDict):
 class GpuHealth(GpuMeasures):
     uuid: str | None
     errors: int | None
+    power_percent: NotRequired[int | None]
 
 
 class Loads(TypedDict):

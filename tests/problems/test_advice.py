@@ -38,7 +38,7 @@ from tests.api.training import test_isolation, test_league, test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
-from tests.problems import test_matches, test_stalls
+from tests.problems import test_gpu_load, test_matches, test_stalls
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -273,6 +273,14 @@ async def gpus(run):
     idle = GpuUse(0, "H100", {"percent": 0, "idle_s": 86_400, "unused_s": 0}, [])
     yield list(nodes.idle_gpus([replace(machine(), gpus=[idle])], settings, lockstep=KEY))
     yield nodes.withdrawn_gpus([machine(gpu_fault="GPU 0 has fallen off the bus")])
+
+
+@example("gpus_underused")
+async def mostly_idle_gpus(run):
+    for declared, settings in ((None, {"endless": True}), (256, {"endless": True, "games_per_item": 20})):
+        loop = await test_gpu_load.start(run, declared, **settings)
+        yield loop.after(test_gpu_load.SPAN, percent=20)
+        await run.post("/loop/cancel", id=loop.loop_id)
 
 
 @simulated

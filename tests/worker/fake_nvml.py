@@ -25,6 +25,7 @@ class Card:
     raises: dict[str, int] = field(default_factory=dict)
     """NVML's return code by query; ``*`` stands for all."""
     percent: int = 40
+    watts: int = 60
 
 
 class Nvml:
@@ -48,6 +49,8 @@ class Nvml:
             "MemoryInfo": lambda card: SimpleNamespace(total=(card.mib or MIB[card.name]) << 20, used=1 << 30),
             "PciInfo": lambda card: SimpleNamespace(domain=0, bus=card.bus, device=0),
             "UtilizationRates": lambda card: SimpleNamespace(gpu=card.percent),
+            "PowerUsage": lambda card: card.watts * 1000,
+            "EnforcedPowerLimit": lambda card: 300_000,
             "Temperature": lambda card, sensor: 71,
             "TotalEccErrors": lambda card, kind, counter: _check(pynvml.NVML_ERROR_NOT_SUPPORTED),
             "MigMode": lambda card: _check(pynvml.NVML_ERROR_NOT_SUPPORTED) if card.slices is None else [1, 1],

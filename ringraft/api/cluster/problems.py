@@ -20,6 +20,7 @@ from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
+from ringraft.problems.gpu_load import SelfPlayLoads
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.matches import of_gates, of_results
 from ringraft.problems.outliers import of_outliers
@@ -110,18 +111,21 @@ def include_sources(service: Service) -> None:
     )
 
 
-async def of_gpus(service: Service) -> list[Problem]:
+async def of_gpus(service: Service, loads: SelfPlayLoads) -> list[Problem]:
     """Reading the reports of 8,000 GPUs takes 40 ms, so a thread does it."""
     members, settings = list(service.node.membership.members().values()), service.node.settings.notify
     tables = service.node.replica.machine.tables
     loop_items = set[str]().union(*tables.indexes.loop_leases.values())
     lockstep = min((run_or_id(tables, loop) for loop in tables.loops.values() if is_in_lockstep(loop)), default="")
 
-    def read() -> list[Problem]:
+    def read() -> tuple[list[Machine], list[Problem]]:
         found = machines(members, {})
-        return [*nodes.unused_gpus(found, settings, loop_items), *nodes.idle_gpus(found, settings, lockstep)]
+        return found, [*nodes.unused_gpus(found, settings, loop_items), *nodes.idle_gpus(found, settings, lockstep)]
 
-    return await asyncio.to_thread(read)
+    reported, problems = await asyncio.to_thread(read)
+    tables = service.node.replica.machine.tables
+    loads.sample(tables, reported, settings)
+    return [*problems, *loads.problems(tables)]
 
 
 async def of_voters(service: Service) -> list[Problem]:

@@ -27,10 +27,12 @@ class Gpu:
     vram_gb: float | None = None
     vram_used_gb: float | None = None
     percent: int | None = None
-    """Utilization."""
+    """Utilization: the share of the time in which any kernel ran, however little of the card it used."""
     celsius: int | None = None
     errors: int | None = None
     """Uncorrectable memory errors since the driver was loaded."""
+    power_percent: int | None = None
+    """The power that the card draws, as a share of its limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +149,14 @@ def _gpu(nvml: Any, handle: Any) -> Gpu:
         None if load is None else load.gpu,
         _optional(nvml, "nvmlDeviceGetTemperature", handle, nvml.NVML_TEMPERATURE_GPU),
         _optional(nvml, "nvmlDeviceGetTotalEccErrors", handle, uncorrected, nvml.NVML_VOLATILE_ECC),
+        _power_percent(nvml, handle),
     )
+
+
+def _power_percent(nvml: Any, handle: Any) -> int | None:
+    milliwatts = _optional(nvml, "nvmlDeviceGetPowerUsage", handle)
+    limit = _optional(nvml, "nvmlDeviceGetEnforcedPowerLimit", handle)
+    return None if milliwatts is None or not limit else round(100 * milliwatts / limit)
 
 
 def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:

@@ -47,7 +47,7 @@ def test_gpu_that_does_not_report_its_memory_or_load_is_offered(nvml, code):
     nvml.cards = [Card("NVIDIA GB10", "GPU-a", raises=raises), Card("NVIDIA Thor", "GPU-b", raises=raises)]
     found = detect({})
     assert found.offered == [{"name": "NVIDIA GB10", "vram_gb": 128}, {"name": "NVIDIA Thor"}]
-    assert found.gpus["GPU-a"] == Gpu("NVIDIA GB10", "GPU-a", celsius=71) and not found.failures
+    assert found.gpus["GPU-a"] == Gpu("NVIDIA GB10", "GPU-a", celsius=71, power_percent=20) and not found.failures
     assert detect({"gpus": [{"name": "Thor", "vram_gb": 100}]}).offered == [{"name": "NVIDIA Thor", "vram_gb": 100}]
 
 
@@ -66,7 +66,7 @@ def test_lost_gpu_is_reported_and_the_others_keep_their_indexes(nvml, monkeypatc
     nvml.cards[1].raises = {query: code}
     found = detect({})
     assert list(found.gpus) == ["GPU-a0", "GPU-c2"] and "GPU 1 does not answer" in found.failures[0]
-    assert found.gpus["GPU-a0"] == Gpu(H100, "GPU-a0", 79.6, 1.0, 40, 71, None)
+    assert found.gpus["GPU-a0"] == Gpu(H100, "GPU-a0", 79.6, 1.0, 40, 71, None, 20)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2")
     found = detect({})
     assert list(found.gpus) == ["GPU-c2"] and not found.failures, "another worker's card is not this one's fault"
