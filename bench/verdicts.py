@@ -1,11 +1,13 @@
-"""Checks the ratings and the verdict against known strengths, with the product's own planners and rating code.
+"""Checks the ratings and the verdict against known strengths, with the product's own rules. Only games are simulated.
 
-    python -m bench.verdicts                       every case at 10, 50 and 200 generations; about 6 minutes
-    python -m bench.verdicts --generations 20 --runs 50 --only loop
+    python -m bench.verdicts                       ten worlds, in most of which Elo does not add up; about 3 minutes
+    python -m bench.verdicts --only bonus --runs 20
+    python -m bench.verdicts --planners --generations 20   loops and campaigns through their planners, where Elo holds
     python -m bench.verdicts --tables --generations 20     2, 3 and 4 players, with unequal seats, ties and void games
 
-Only the games are simulated. A trained model has the strength of the model that it started from, plus the case's gain.
-The verdict is read after every generation up to the 20th and then after every 50th, as a user would look at it.
+Each world (``worlds.py``) has 100 seeded runs of 60 generations, and the first 40 go on to 300. ``held`` is the share
+of the runs whose 95 % interval had the true gain at 10, 60 and 300 generations. It should be 90 % or more, and at most
+5 % of the runs without a gain should ever read "Yes".
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import json
 import random
 import statistics
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, islice, product
 from typing import Any, Final
@@ -23,6 +25,8 @@ from typing import Any, Final
 from rich.console import Console
 from rich.progress import track
 
+from bench import world_runs
+from bench.worlds import WORLDS
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import evaluation_config, with_replaced
@@ -43,6 +47,9 @@ SELFPLAY_GAMES: Final = 200
 """Games for each training: the default of a loop. A campaign's default is ten times that, with more rating games."""
 EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 50
 RUNS: Final = {10: 200, 50: 100, 200: 40}
+WORLD_RUNS: Final = 100
+LONG_SHARE: Final = 0.4
+"""The share of a world's runs that go on to 300 generations."""
 CURVES: Final = ("none", "steady", "stops")
 FIRST_SEAT_ELO: Final = 100.0
 """At a table, the first seat has this advantage over the last, and the others lie evenly between."""
@@ -293,24 +300,43 @@ def name_of(case: Case) -> str:
     return f"{case.generations} {case.curve} {case.planner}{details}"
 
 
+def _seeds(name: str, runs: int) -> Iterable[int]:
+    console = Console(stderr=True)
+    return track(range(runs), name, console=console, transient=True, disable=not console.is_terminal)
+
+
+def measure_worlds(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
+    """Yield the name, the number of runs and the figures of each world."""
+    runs = options.runs or WORLD_RUNS
+    _, short, long = world_runs.CHECKED
+    for name, world in WORLDS.items():
+        if options.only in name:
+            lengths = ((seed, long if seed < LONG_SHARE * runs else short) for seed in _seeds(name, runs))
+            seen = [world_runs.watch(world, seed, length, options.options) for seed, length in lengths]
+            yield name, runs, world_runs.summarize(world, seen)
+
+
+def measure_cases(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
+    """Yield the same for each case that goes through the planners."""
+    for case in (table_cases if options.tables else cases)(options.generations, options.options):
+        if options.only in (name := name_of(case)):
+            runs = options.runs or RUNS.get(case.generations, 100)
+            yield name, runs, summary([simulate(case, seed) for seed in _seeds(name, runs)])
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS))
-    parser.add_argument("--runs", type=int, help=f"seeded runs of each case; by default {RUNS} by generations")
-    parser.add_argument("--only", default="", help="run the cases whose name contains this")
-    parser.add_argument("--options", type=json.loads, default={}, help='planner fields, such as {"rating_share": 0.1}')
-    parser.add_argument("--tables", action="store_true", help="run the cases that are played seat by seat instead")
+    parser.add_argument("--runs", type=int, help="seeded runs of each world or case")
+    parser.add_argument("--only", default="", help="run the worlds or cases whose name contains this")
+    parser.add_argument("--options", type=json.loads, default={}, help='loop settings, such as {"rating_share": 0.1}')
+    parser.add_argument("--planners", action="store_true", help="run the cases that go through the planners instead")
+    parser.add_argument("--tables", action="store_true", help="run those that are played seat by seat instead")
+    parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS), help="of these two kinds of cases")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    console = Console(stderr=True)
-    for case in (table_cases if options.tables else cases)(options.generations, options.options):
-        if options.only not in (name := name_of(case)):
-            continue
-        runs = options.runs or RUNS.get(case.generations, 100)
-        seeds = track(range(runs), name, console=console, transient=True, disable=not console.is_terminal)
-        found = summary([simulate(case, seed) for seed in seeds])
-        text = f"{name:<34}" + "  ".join(f"{key} {value!s:>5}" for key, value in found.items())
-        print(json.dumps({"case": name, "runs": runs, **found}) if options.json else text, flush=True)
+    for name, runs, figures in (measure_cases if options.planners or options.tables else measure_worlds)(options):
+        text = f"{name:<34}" + "  ".join(f"{key} {value!s:>5}" for key, value in figures.items())
+        print(json.dumps({"case": name, "runs": runs, **figures}) if options.json else text, flush=True)
     return 0
 
 
