@@ -1,11 +1,10 @@
-"""Trains examples/ppo against its league, and checks the ratings by matches outside ringraft.
+"""Trains examples/ppo against its league, and checks the headline by matches outside ringraft.
 
     python -m bench.ppo              6 generations on one slot
     python -m bench.ppo --keep DIR   keeps the nodes' data, so that the dashboard can show the run
 
-The ``python3`` on PATH must have the example's packages. Afterwards the example's match program plays the first and the
-last model against ``random``, and the last against the first, the middle one and its parent. ``z`` is the difference
-from ringraft's figure, in standard errors of the two together.
+The ``python3`` on PATH must have the example's packages. Afterwards the example's match program plays the pairs of the
+headline, and its generation against ``random``. They are compared as in ``bench.variants``.
 """
 
 from __future__ import annotations
@@ -35,8 +34,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> tuple[float, 
         began_s = time.monotonic()
         run = await train(client, "connect4-ppo", generations=options.generations, seed=options.seed)
         loop_s = time.monotonic() - began_s
-        older = sorted({1, options.generations // 2, options.generations - 1})
-        return loop_s, await compare(client, run, directory, options.games, play_outside, older)
+        return loop_s, await compare(client, run, directory, options.games, play_outside)
 
 
 def main() -> None:

@@ -1,11 +1,13 @@
-"""Trains all variants of examples/discs through a killed leader, and checks the ratings by matches outside ringraft.
+"""Trains all variants of examples/discs through a killed leader, and checks the headlines by matches outside ringraft.
 
     python -m bench.variants                    6 generations on each board with 2, 3 and 4 players
     python -m bench.variants --game discs.hex7  only one board
 
-The leader is killed once a third of the models are trained. Afterwards the example's match.py plays each run's first
-model against the anchor, and its best model against both. This file turns those results into Elo by its own arithmetic.
-``z`` is the difference from ringraft's figure, in standard errors of the two together.
+The leader is killed once a third of the models are trained. Afterwards the example's match.py plays the pairs of each
+run's headline: its generation against the first model and against the earlier best one. It also plays the anchor, for
+the milestone's score against that. This file turns the results into Elo by its own arithmetic. ``z`` is the difference
+from ringraft's figure, in standard errors of the two together, and a pair agrees if it is within 1.96. ``curve`` is the
+difference of the two ratings, which is shown for comparison.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -28,6 +30,7 @@ from rich.console import Console
 from bench.cluster import plan_nodes, run_command
 from chaos.live.processes import Nodes
 from chaos.machine import machine_line
+from ringraft.base.outcomes import elo_text
 from ringraft.client import Client
 from ringraft.games import manifest
 from ringraft.responses.ratings import Interval, RunSummary
@@ -54,12 +57,16 @@ class Comparison:
     variant: str
     verdict: str
     pair: str
-    inside: Estimate
+    inside: Interval
     outside: Estimate
+    curve: float
 
     @property
     def z(self) -> float:
-        return Z_95 * (self.inside.elo - self.outside.elo) / math.hypot(self.inside.error, self.outside.error)
+        """ringraft's interval is not symmetric, so its error is taken on the side of the outside match."""
+        value = self.inside["value"]
+        bound = self.inside["low"] if self.outside.elo < value else self.inside["high"]
+        return Z_95 * (value - self.outside.elo) / math.hypot(bound - value, self.outside.error)
 
 
 def estimate_elo(shares: list[float], players: int) -> Estimate:
@@ -104,36 +111,29 @@ async def train(cluster: Nodes, client: Client, generations: int) -> list[RunSum
 
 
 async def compare(
-    client: Client,
-    variant: str,
-    directory: Path,
-    games: int,
-    play: Callable[..., Estimate] = play_outside,
-    older: Sequence[int] = (1,),
+    client: Client, variant: str, directory: Path, games: int, play: Callable[..., Estimate] = play_outside
 ) -> list[Comparison]:
-    """Compare the first model with the anchor, and the best one with the anchor and the ``older`` generations."""
+    """Play the pairs of the headline, and its generation against the anchor."""
     progress = await client.get("/training/progress", params={"config": variant})
     models = {model["generation"]: model for model in progress["models"]}
-    [best] = [number for number, model in models.items() if model["model"] == progress["best"]]
-    files = {number: str(directory / models[number]["model"]) for number in (1, best, *older)}
+    verdict = progress["verdict"]
+    if verdict["gain"] is None or verdict["recent_gain"] is None:
+        raise SystemExit(f"{variant} has no headline: {verdict['detail']}")
+    played = verdict["generation"]
+    leads = {verdict["first_generation"]: verdict["gain"], verdict["since_generation"]: verdict["recent_gain"]}
+    files = {number: str(directory / models[number]["model"]) for number in (played, *leads)}
     for number, file in files.items():
         content = bytearray()
         await client.download(f"/data/file/{models[number]['model']}", content.extend)
         await asyncio.to_thread(Path(file).write_bytes, content)
-    pairs = []
-    for number in sorted({1, best}):
-        rating = Estimate(models[number]["elo"] - ANCHOR_ELO, models[number]["error"])
-        pairs.append((f"{number} over {ANCHOR}", files[number], ANCHOR, rating))
-    for number in older:
-        if number != best:
-            names = {"first": f"{variant}@{number}", "second": f"{variant}@{best}"}
-            gain: Interval = (await client.get("/training/difference", params=names))["difference"]
-            lead = Estimate(gain["value"], (gain["high"] - gain["low"]) / 2)
-            pairs.append((f"{best} over {number}", files[best], files[number], lead))
+    pairs = [(number, files[number], lead, models[number]["elo"]) for number, lead in leads.items()]
+    [anchored] = [row for row in progress["milestones"] if (row["generation"], row["agent"]) == (played, ANCHOR)]
+    pairs.append((ANCHOR, ANCHOR, anchored["elo"], ANCHOR_ELO))
     comparisons = []
-    for seed, (pair, candidate, opponent, inside) in enumerate(pairs):
-        outside = await asyncio.to_thread(play, variant, candidate, opponent, games, seed)
-        comparisons.append(Comparison(variant, progress["verdict"]["answer"], pair, inside, outside))
+    for seed, (name, opponent, inside, rating) in enumerate(pairs):
+        outside = await asyncio.to_thread(play, variant, files[played], opponent, games, seed)
+        curve = models[played]["elo"] - rating
+        comparisons.append(Comparison(variant, verdict["answer"], f"{played} over {name}", inside, outside, curve))
     return comparisons
 
 
@@ -156,9 +156,10 @@ async def measure(directory: Path, options: argparse.Namespace) -> list[Comparis
 
 
 def print_comparisons(comparisons: list[Comparison]) -> None:
-    print(f"{'variant':17} {'verdict':13} {'generation':14} {'ringraft':11}  {'outside':11}      z")
+    print(f"{'variant':17} {'verdict':13} {'generation':14} {'ringraft':20}  {'outside':11}      z  curve")
     for row in comparisons:
-        print(f"{row.variant:17} {row.verdict:13} {row.pair:14} {row.inside}  {row.outside}  {row.z:+5.1f}")
+        figures = f"{elo_text(row.inside, unit=''):20}  {row.outside}  {row.z:+5.1f}  {row.curve:+5.0f}"
+        print(f"{row.variant:17} {row.verdict:13} {row.pair:14} {figures}")
     agreeing = sum(abs(row.z) <= Z_95 for row in comparisons)
     print(f"{agreeing} of {len(comparisons)} agree within their 95% intervals")
 

@@ -26,7 +26,6 @@ async def test_each_variant_learns_and_its_gain_agrees_with_matches_played_outsi
     )
     comparisons = await variants.measure(tmp_path, options)
     assert len({row.variant for row in comparisons}) == by_tier(1, long=6)
-    assert [row for row in comparisons if row.outside.elo < row.outside.error] == []
-    # Over the anchor, the best model scores less than its two steps add up to, even outside. No scale fits all three.
-    steps = [row for row in comparisons if "1" in row.pair.split()]
-    assert len(steps) >= by_tier(2, long=12) and [row for row in steps if abs(row.z) > 4] == []
+    from_the_start = [row for row in comparisons if row.pair.split()[-1] in ("1", variants.ANCHOR)]
+    assert [row for row in from_the_start if row.outside.elo < row.outside.error] == []
+    assert len(comparisons) >= by_tier(2, long=12) and [row for row in comparisons if abs(row.z) > 4] == []
