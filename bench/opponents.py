@@ -1,7 +1,6 @@
 """Checks the choice of opponents for rating games against known strengths, with the planners and the fit.
 
 python -m bench.opponents pairing    the intervals with opponents chosen by their age, and by their ratings
-python -m bench.opponents circles    "Yes" for models that beat only their last three ancestors
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from bench.verdicts import ANCHOR, ANCHOR_ELO, FIRST_ELO, Case, Run
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.fit import rate_sums
-from ringraft.training.ratings.verdict import State, verdict
 
 Row = dict[str, Any]
 
@@ -58,13 +56,6 @@ class WatchedRun(Run):
         return super()._play(work_id, config)
 
 
-class CircularRun(WatchedRun):
-    """Each model scores 64 % against its last three ancestors, and 50 % against all others."""
-
-    def lead(self, model: str, opponent: str) -> float:
-        return 100.0 if opponent != ANCHOR and 0 < int(model, 16) - int(opponent, 16) <= 3 else 0.0
-
-
 def pairing(runs: int) -> Iterator[Row]:
     for gain, generations in ((250, 8), (100, 20), (30, 40)):
         for by in ("age", "ratings"):
@@ -87,22 +78,6 @@ def _margins(run: WatchedRun, by: str) -> Row:
     return row
 
 
-def circles(runs: int) -> Iterator[Row]:
-    """``by_ratings`` counts the verdicts that the ratings alone would make "Yes"."""
-    for name, kind, share in (("circle", CircularRun, 0.2), ("circle", CircularRun, 0.5), ("gain", WatchedRun, 0.2)):
-        found = []
-        for seed in _seeds(runs):
-            run = kind(range(0, 12 * 50, 50), seed)
-            run.case = Case("campaign", False, "", 12, options={"rating_share": share})
-            for generation in run.generations():
-                run.watch()
-                if generation > 1:
-                    found.append(verdict(run.ratings(), run.models, run.best))
-        yes = sum(one.state is State.GAINING for one in found)
-        by_ratings = yes + sum(one.is_contradicted for one in found)
-        yield {"case": name, "rating_share": share, "verdicts": len(found), "by_ratings": by_ratings, "yes": yes}
-
-
 def _seeds(runs: int) -> Iterable[int]:
     console = Console(stderr=True)
     return track(range(runs), "runs", console=console, transient=True, disable=not console.is_terminal)
@@ -110,7 +85,6 @@ def _seeds(runs: int) -> Iterable[int]:
 
 PARTS: Final[Mapping[str, tuple[Callable[[int], Iterator[Row]], int]]] = {
     "pairing": (pairing, 20),
-    "circles": (circles, 20),
 }
 
 

@@ -18,7 +18,7 @@ import random
 import statistics
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import cycle, islice, product
 from typing import Any, Final
 
@@ -29,15 +29,18 @@ from bench import world_runs
 from bench.worlds import WORLDS
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
+from ringraft.state.training.milestones import MILESTONE_PART
 from ringraft.state.training.results import evaluation_config, with_replaced
 from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.fit import rate_sums
-from ringraft.training.ratings.statistics import ELO_SCALE, elo_of, expected_score
+from ringraft.training.ratings.statistics import ELO_SCALE, ELO_SHOWN_MAX, elo_of, expected_score
 from ringraft.training.ratings.sums import ResultSums
-from ringraft.training.ratings.verdict import Verdict, verdict
+from ringraft.training.ratings.verdict import Run as Models
+from ringraft.training.ratings.verdict import verdict
 from ringraft.training.stages.results import result_of
 
 GAME: Final = {"board_type": "toy", "num_players": 2, "source": "executor"}
@@ -129,6 +132,8 @@ class Run:
         self.models: list[str] = []
         self.best: str | None = None
         self.earlier: tuple[tuple[int, str], ...] = ()
+        self.bests: set[str] = set()
+        self.last_milestone: tuple[int, str] | None = None
         self.sums = ResultSums()
         self.facts: dict[str, Any] = {}
         """Further fields of the planners' ``Standing``."""
@@ -171,10 +176,16 @@ class Run:
             has_table = self.case.table is not None and self.models
             generations = {self.models[-1]: len(self.models)} if has_table else {}
             standing = Standing(best=self.best, earlier=self.earlier, generations=generations, **self.facts)
+            if self.best is not None:
+                schedule = Schedule.of(self.models, self.bests, self.models[0], self.best, self.last_milestone)
+                standing = replace(standing, milestones=schedule)
             step = PLANNERS[plan["config"]["planner"]](plan["work_id"], plan["config"], done, standing)
             if "promote" in step.result:
                 self.earlier = with_replaced(self.earlier, self.best) if self.best else ()
                 self.best = step.result["promote"]["model"]
+                self.bests.add(step.result["promote"]["model"])
+            if self.best is not None and any(MILESTONE_PART in item["work_id"] for item in step.spawn):
+                self.last_milestone = len(self.models), self.best
             done = {
                 item["work_id"]: FinishedItem("COMPLETED", self._result(item), config=item["config"])
                 for item in step.spawn
@@ -189,7 +200,9 @@ class Run:
         self.games += config["num_games"]
         if item["work_type"] == "selfplay":
             return {"sha256": f"{self.games:064x}", "games": config["num_games"]}
-        self.rating_games += config["num_games"] * (".rating." in item["work_id"])
+        self.rating_games += config["num_games"] * (
+            ".rating." in item["work_id"] and MILESTONE_PART not in item["work_id"]
+        )
         counts = self._play(item["work_id"], config)
         finished = {**item, "state": "COMPLETED", "result": counts, "parent": "a plan"}
         if "origin" in item:
@@ -239,11 +252,14 @@ def simulate(case: Case, seed: int) -> Outcome:
         is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0
         if generation == case.generations or (is_due and first_yes is None):
             ratings = rate_sums(run.sums, {ANCHOR: ANCHOR_ELO})
-            shown: Verdict = verdict(ratings, run.models[:generation], run.best)
+            shown = verdict(ratings, Models(run.models[:generation], run.best, run.bests, is_training=True))
             first_yes = first_yes or (generation if shown.state == "gaining" else None)
             was_uneven |= ratings.uneven_score is not None
-    row, gain = ratings.of(run.best) if run.best else None, shown.gain
-    true_gain = run.true_elo(shown.model, shown.first) if shown.model and shown.first else 0.0
+    row = ratings.of(run.best) if run.best else None
+    gain, true_gain = None, 0.0
+    if shown.model is not None and shown.gain is not None:
+        gain = shown.gain.score.elo
+        true_gain = min(ELO_SHOWN_MAX, run.true_elo(shown.model, shown.gain.opponent))
     return Outcome(
         None if row is None else abs(row.elo - ANCHOR_ELO - run.true_elo(row.model, ANCHOR)) <= row.error,
         None if row is None else abs(row.elo - run.strength[row.model]) <= row.error,

@@ -19,11 +19,12 @@ from ringraft.responses.ratings import Verdict
 from ringraft.state.training.results import with_replaced
 from ringraft.training.history.lines import Line, verdict_of
 from ringraft.training.planners.loop import Loop
+from ringraft.training.planners.milestones import Schedule
 from ringraft.training.ratings import decline
-from ringraft.training.ratings.fit import rate_pool
-from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Decision, Tally
+from ringraft.training.ratings.sums import ResultSums
 
 ANCHOR: Final = "random"
 ANCHOR_SKILL, FIRST_SKILL = 200.0, 400.0
@@ -42,14 +43,15 @@ class WorldRun:
         self._world = world
         self._random = np.random.default_rng(seed)
         game = {"board_type": "toy", "num_players": world.players, "source": "executor", "endless": True}
-        self._loop = Loop.of({**game, "gate": world.has_gate, "games_per_item": ITEM_GAMES, **settings})
+        self._loop = Loop.of({**game, "gate": world.has_gate, "games_per_item": ITEM_GAMES, **settings}, "loop")
         self._judge = self._loop.judge
         self._variant = f"toy_{world.players}p"
-        self._pool = Pool()
+        self._sums = ResultSums()
         self._players = {ANCHOR: Player(ANCHOR_SKILL)}
         self._models: list[str] = []
         self._bests: list[str] = []
         self._earlier: tuple[tuple[int, str], ...] = ()
+        self._last_milestone: tuple[int, str] | None = None
         self.games = 0
 
     def add_generation(self) -> None:
@@ -75,27 +77,33 @@ class WorldRun:
             self._play(item["work_id"], config["candidate"], config["opponent"], config["num_games"])
 
     def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
-        return self._judge.rating_matches("loop", "", self._bests[-1], self._earlier, games, generation, None)
+        best = self._bests[-1]
+        schedule = Schedule.of(self._models, set(self._bests), self._bests[0], best, self._last_milestone)
+        judge = replace(self._judge, standing=replace(self._judge.standing, best=best, milestones=schedule))
+        if milestone := judge.milestone_matches("", best, games, None):
+            self._last_milestone = generation, best
+        return judge.rating_matches("", best, self._earlier, games, generation, None, milestone) + milestone
 
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
         chances = self._world.chances(self._players[candidate], self._players[opponent])
         wins, draws, losses = self._random.multinomial(games, chances).tolist()
         self.games += games
         agents, counts = (candidate, opponent), (wins, draws, losses)
-        self._pool.add(
+        self._sums.add(
             [GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)]
         )
         return Tally(*counts)
 
     def look(self) -> Verdict:
         """Return the verdict, and tell the planner which opponents are distant, as the leader does."""
-        ratings = rate_pool(self._pool)
+        ratings = rate_sums(self._sums)
         opponents = [ANCHOR, *(model for _, model in self._earlier)]
         distant = decline.distant_opponents(ratings, self._bests[::-1], opponents)
         self._judge = replace(self._judge, standing=replace(self._judge.standing, distant=distant))
         numbers = {model: number for number, model in enumerate(self._models, 1)}
         rated = {row.model: row for row in ratings.rows if row.model in numbers}
-        return verdict_of(Line(numbers, [], self._bests[-1], ratings, None, rated))
+        line = Line(numbers, [], self._bests[-1], ratings, None, rated)
+        return verdict_of(replace(line, bests=frozenset(self._bests), is_training=True))
 
     def true_elo(self, generation: int, older: int) -> float:
         player, opponent = (self._players[self._models[number - 1]] for number in (generation, older))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -35,7 +36,7 @@ from ringraft.state.training.decide.loop import STAGES
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.run import decide
 from ringraft.training.controller.strength import strength_in
-from ringraft.training.history.lines import Line, Verdicts, verdict_of
+from ringraft.training.history.lines import Line, Verdicts, verdict_of, with_bests
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.fit import Fitted, rate_sums
 from ringraft.training.ratings.sums import ResultSums
@@ -161,6 +162,7 @@ class Leader:
             fall=protection.fall_of(tables, key),
             check=protection.check_of(tables, key),
         )
+        line = replace(with_bests(line, tables, key), is_training=self.loop.state == ACTIVE)
         if self.loop.state == ACTIVE and (found := strength_in(tables, key, line)) is not None:
             self.do(ops.NoteStrength(key, generations.ancestry_of(tables, key).choices, found))
         self.control()

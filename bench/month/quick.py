@@ -15,13 +15,14 @@ import msgpack
 from bench.month.leader import NOTIFY
 from bench.month.month import WORKERS, Month
 from ringraft.state import commands as ops
-from ringraft.state.model import Purpose, Rejected
+from ringraft.state.model import NewItem, Purpose, Rejected
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import ACTIVE, GenerationRecord, LineageRecord
 from ringraft.state.training import generations
 from ringraft.state.training.decide.promotion import promote_in
 from ringraft.state.training.loops import game_version
+from ringraft.state.training.milestones import with_milestone
 from ringraft.training.controller import inputs
 from ringraft.training.history.loops import settings_of
 from ringraft.training.planners import gauntlet
@@ -74,6 +75,9 @@ class QuickMonth(Month):
             promotion = promote_in(tables, loop.key, bytes.fromhex(model), "", at)
             assert not isinstance(promotion, Rejected)
             leader.write(promotion.records)
+        added = [NewItem("evaluation", msgpack.packb(item["config"]), item["work_id"]) for item in step.spawn]
+        if (ancestry := with_milestone(tables, generations.ancestry_of(tables, loop.key), added)) is not None:
+            leader.write({("ancestry", loop.key): ancestry})
         for item in step.spawn:
             self._finish(item, Purpose.RATING)
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
+
+ELO_SHOWN_MAX: Final = 1200.0
+"""The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
 
 ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
@@ -43,11 +46,22 @@ def activity_of(report: Mapping[str, Any]) -> str:
     return "training" if report.get("trainer_plays") else "self-play"
 
 
+def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str:
+    """The Elo of a score with its interval. A perfect score sets only one bound."""
+    value, low, high = (f"{round(elo[part]):{sign}d}" for part in ("value", "low", "high"))
+    if elo["high"] == ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
+        return f"at least {low}{unit}"
+    if elo["low"] == -ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
+        return f"at most {high}{unit}"
+    return f"{value}{unit} ({low} to {high})"
+
+
 def answer_text(verdict: Mapping[str, Any]) -> str:
-    """The answer to whether the models are getting stronger, with their gain."""
+    """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
     gain = None if verdict.get("fall") else verdict["gain"]
-    elo = gain and ", {:+d} Elo ({:+d} to {:+d})".format(*(round(gain[at]) for at in ("value", "low", "high")))
-    return f"{verdict['answer']}{elo or ''}"
+    if not gain:
+        return str(verdict["answer"])
+    return f"{verdict['answer']}, {elo_text(gain)} at generation {verdict['generation']}"
 
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:

@@ -67,10 +67,18 @@ class Ratings(Subject):
         return await self._get("/training/matrix", config=config, first=first, last=last, size=size)
 
     async def match(
-        self, config: str, names: Sequence[str], *, num_games: int | None = None, key: str | None = None
+        self,
+        config: str,
+        names: Sequence[str],
+        *,
+        generations: Sequence[int] | None = None,
+        num_games: int | None = None,
+        key: str | None = None,
     ) -> training.PlanStarted:
-        """Start a match between the best models of two experiments. ``Gauntlets`` follows its ``id``."""
-        return await self._write("/training/match", given(config=config, names=list(names), num_games=num_games), key)
+        """Start a match between two runs' best models, or these ``generations``. ``Gauntlets`` follows its ``id``."""
+        numbers = None if generations is None else list(generations)
+        body = given(config=config, names=list(names), generations=numbers, num_games=num_games)
+        return await self._write("/training/match", body, key)
 
     async def record(self, board_type: str, *, key: str | None = None, **fields: Any) -> ratings.ResultRecorded:
         """Record games that were played elsewhere. The fields are those of ``POST /elo/result``."""

@@ -40,4 +40,6 @@ class RatedGeneration(NamedModel):
 class GenerationsCompared(Words):
     generations: list[RatedGeneration]
     difference: Interval | None
-    """With its 95 % interval. None unless rating games link the two."""
+    """The estimate of the ratings, with its 95 % interval. None unless rating games link the two."""
+    measured: Interval | None
+    """The same from the rating games between the two, on which the answer rests. None if they have not met."""

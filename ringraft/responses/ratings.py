@@ -186,15 +186,34 @@ class Words(TypedDict):
 class Verdict(Words):
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]
     generation: int | None
+    """The generation that has played, which may be older than the best."""
     gain: Interval | None
+    """From its games against `first_generation`. A perfect score has its `low` as `value`, and 1200 as `high`."""
     first_generation: int | None
     recent_gain: Interval | None
+    """The same against `since_generation`."""
     since_generation: int | None
     newer_models: int
     uneven_score: NotRequired[float]
     """The score of agents against themselves, if it is clearly not the even 0.5. No rating holds then."""
     fall: NotRequired[Literal["suspected", "confirmed"]]
     """A model is far below its strongest ancestor. `detail` then begins with that, and includes the gain."""
+
+
+class MilestoneScore(TypedDict):
+    """The games that a best model has played against one opponent at a milestone."""
+
+    generation: int
+    opponent_generation: int | None
+    agent: str | None
+    """The opponent, if it is a fixed agent."""
+    wins: int
+    draws: int
+    losses: int
+    void: int
+    score: Interval
+    """0.5 is even for any number of players."""
+    elo: Interval
 
 
 class Progress(TypedDict):
@@ -208,6 +227,7 @@ class Progress(TypedDict):
     stats: list[PlayStats]
     changes: list[RunChange]
     verdict: Verdict
+    milestones: list[MilestoneScore]
     ratings_age_s: int
 
 

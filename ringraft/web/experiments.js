@@ -162,7 +162,7 @@ function sideBySide(comparison, experiments, top) {
     .filter((name) => !differences.params.includes(name))
     .map((name) => [h("code.muted", name), (one) => muted(value("params", name)(one))]);
   const rows = [
-    ["Elo", eloCell],
+    ["Estimated Elo", eloCell],
     experiments.length > 2 && [`Against ${label(top.name)}`, behind],
     experiments.length > 2 && ["", (one) => one !== top && matchButton(comparison, one, top, "Play a match")],
     ["Cost", costCell],

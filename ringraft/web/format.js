@@ -34,6 +34,18 @@ export function number(value) {
 }
 
 export const percent = (value) => (Number.isFinite(value) ? `${Math.round(value)}%` : NONE);
+/** The Elo of a score is clamped to this. */
+const ELO_SHOWN_MAX = 1200;
+/** Whether an Elo interval is that of a perfect score, or of no point at all. */
+export const isOneBound = ({ value, low, high }) =>
+  (high === ELO_SHOWN_MAX || low === -ELO_SHOWN_MAX) && (value === low || value === high);
+
+/** The Elo of a score and its interval: "+120" and " (+55 to +186)", or "at least +687" and nothing. */
+export function eloParts({ value, low, high }) {
+  if (!isOneBound({ value, low, high })) return [signed(value), ` (${signed(low)} to ${signed(high)})`];
+  return [high === ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
+}
+
 export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** "NOT_BETTER" becomes "Not better". */

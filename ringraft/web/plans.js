@@ -4,7 +4,7 @@ import { href } from "./address.js";
 import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { count, hundredths, NONE, plural, record, shortHash, signed, words } from "./format.js";
+import { count, eloParts, hundredths, NONE, plural, record, shortHash, words } from "./format.js";
 import { badge, muted, notice, table } from "./widgets.js";
 
 const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
@@ -135,10 +135,10 @@ export function testGauge(llr, [low, high], decisions = TEST_DECISIONS) {
 /** A table of a gauntlet's results by opponent. `nameOf` gives an agent's display name. */
 export function opponentsTable(gauntlet, nameOf = shortHash) {
   const { id, candidate } = gauntlet;
-  const interval = (value, low, high) => [
-    h("b", signed(value)),
-    h("span.muted.wide", ` (${signed(low)} to ${signed(high)})`),
-  ];
+  const interval = (value, low, high) => {
+    const [elo, range] = eloParts({ value, low, high });
+    return [h("b", elo), h("span.muted.wide", range)];
+  };
   // A check is shown from the side of the models that may have fallen.
   const elo = ({ games, elo: { value, low, high } }) => {
     if (!games) return NONE;

@@ -1,10 +1,10 @@
 // Summarises and charts the strength of one variant's models, from /training/progress.
 
 import { get, optional } from "./api.js";
-import { chart } from "./chart.js";
+import { chart, curveLook, CURVES_MAX, overlay } from "./chart.js";
 import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
-import { count, duration, number, percent, plural, signed } from "./format.js";
+import { count, duration, eloParts, isOneBound, number, percent, plural } from "./format.js";
 import { badge, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
@@ -27,7 +27,7 @@ export function ancestry(model, models) {
   return [...line];
 }
 
-/** The server's verdict on whether the model is improving: { color, answer, headline, detail }. A gain adds `margin`. */
+/** The server's verdict on whether the model is improving: { color, answer, headline, detail }. A gain adds `range`. */
 export function strengthVerdict(progress) {
   const { models, games } = progress;
   // A node that forwards the request to a voter of an earlier release gets no verdict.
@@ -36,7 +36,10 @@ export function strengthVerdict(progress) {
   const best = bestModel(progress);
   if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
-  if (gain) return { ...shown, headline: `${signed(gain.value)} Elo`, margin: gain.high - gain.value };
+  if (gain) {
+    const [value, interval] = eloParts(gain);
+    return { ...shown, headline: `${value} Elo`, range: `${interval} at generation ${progress.verdict.generation}` };
+  }
   if (models.length === 0) {
     return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };
   }
@@ -55,8 +58,8 @@ export function verdictBadge({ state, answer, detail, fall = null, uneven_score:
 export const ageNotice = ({ ratings_age_s: ageS }) =>
   ageS > AGE_NOTICED_S && notice("amber", `These ratings are ${duration(ageS)} old. New ones are being computed.`);
 
-export function verdictLine({ answer, color, headline, margin, detail }) {
-  const gain = margin !== undefined && [h("b", headline), ` ± ${count(margin)}. `];
+export function verdictLine({ answer, color, headline, range, detail }) {
+  const gain = range !== undefined && [h("b", headline), `${range}. `];
   return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, detail);
 }
 
@@ -82,8 +85,9 @@ export function eloChart(progress, { size, withBaselines = false, marks = [] } =
     : [series("Elo", "blue", "marked", confirmed(() => true))];
   all.push(series("Provisional", "gray", "dots", (model) => model.is_provisional && !model.is_abandoned));
   all.push(series("Abandoned", "amber", "dots", (model) => model.is_abandoned));
+  all.push(...measuredSeries(models, progress.milestones ?? []));
   return chart({
-    label: "Elo by generation, with 95% intervals",
+    label: "Estimated Elo by generation, with 95% intervals",
     size,
     format: count,
     xLabel: "Generation",
@@ -92,6 +96,54 @@ export function eloChart(progress, { size, withBaselines = false, marks = [] } =
     marks,
     onPick: generationOpener(progress.config),
     levels: withBaselines ? progress.baselines.slice(0, 4).map(({ agent, elo }) => ({ y: elo, label: agent })) : [],
+  });
+}
+
+/** Each milestone's result against an earlier model, added to that model's estimate. A perfect score has no place. */
+function measuredSeries(models, milestones) {
+  const estimates = new Map(models.map((model) => [model.generation, model.elo]));
+  const againstModels = milestones.filter((row) => estimates.has(row.opponent_generation));
+  const series = (label, color, choose) => {
+    const rows = models.map(({ generation }) => {
+      const row = choose(againstModels.filter((played) => played.generation === generation));
+      return row && !isOneBound(row.elo) ? row : null;
+    });
+    return {
+      label,
+      color,
+      style: "dots",
+      values: rows.map((row) => row && estimates.get(row.opponent_generation) + row.elo.value),
+      errors: rows.map((row) => row && (row.elo.high - row.elo.low) / 2),
+    };
+  };
+  return [
+    series("Measured against the first model", "green", (rows) => rows[0]),
+    series("Measured against a later one", "violet", (rows) => rows[1]),
+  ];
+}
+
+/** A chart of the score against each fixed agent at the milestones; null before the first. */
+export function agentsChart({ config, milestones = [] }) {
+  const agents = [...new Set(milestones.map((row) => row.agent))].filter((agent) => agent !== null);
+  if (agents.length === 0) return null;
+  const curves = agents.slice(0, CURVES_MAX).map((agent, index) => {
+    const rows = milestones.filter((row) => row.agent === agent);
+    return {
+      label: agent,
+      ...curveLook(index),
+      style: "marked",
+      x: rows.map((row) => row.generation),
+      values: rows.map((row) => 100 * row.score.value),
+    };
+  });
+  return chart({
+    label: "Score against each fixed agent",
+    format: percent,
+    fit: [0, 100],
+    xLabel: "Generation",
+    ...overlay(curves),
+    levels: [{ y: 50, label: agents.length === 1 ? `even with ${agents[0]}` : "even" }],
+    onPick: generationOpener(config),
   });
 }
 

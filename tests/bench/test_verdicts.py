@@ -2,7 +2,9 @@
 
 import pytest
 
+from bench import world_runs
 from bench.verdicts import Case, Run, Table, simulate, summary
+from bench.worlds import WORLDS
 from tests.breadth import by_tier
 
 SETUPS = [
@@ -25,14 +27,21 @@ def test_without_a_gain_the_intervals_hold_and_the_answer_is_rarely_yes():
     assert found["yes_ever"] <= 5 and found["rating_share"] <= 20
 
 
-def test_a_steady_gain_is_measured_and_gets_a_yes_within_20_generations():
-    found = outcomes("steady", 20, by_tier(20, long=200))
-    assert min(found["rating_held"], found["gain_held"], found["yes_by_20"]) >= 90
+def test_a_steady_gain_is_measured_and_gets_a_yes_within_21_generations():
+    found = outcomes("steady", 21, by_tier(20, long=200))
+    assert min(found["rating_held"], found["gain_held"], found["yes_ever"]) >= 90
 
 
 def test_a_gain_that_stops_loses_its_yes():
     found = outcomes("stops", 60, by_tier(5, long=50))
     assert found["yes_ever"] >= 90 and found["yes_at_end"] <= 20
+
+
+def test_a_bonus_against_recent_parents_neither_inflates_the_gain_nor_prolongs_a_yes():
+    world = WORLDS["bonus after the gain"]
+    runs = [world_runs.watch(world, seed, 60, {}) for seed in range(by_tier(10, long=100))]
+    figures = world_runs.summarize(world, runs)
+    assert figures["held"][1] >= 80 and figures["false_yes"] <= 10 and figures["median_first_yes"] is not None
 
 
 @pytest.mark.parametrize("players", [2, 3, 4])

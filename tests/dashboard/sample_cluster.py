@@ -113,6 +113,8 @@ def train(cluster: Cluster) -> None:
         wins = 40 if number == 2 else 68
         match = {"candidate": model, "opponent": start or "random", "wins": wins, "losses": 100 - wins}
         cluster.post("n1", "/elo/result", {**GAME, **match}).ok()
+    match = {"candidate": MODELS[-1], "opponent": MODELS[0], "wins": 92, "losses": 8}
+    cluster.post("n1", "/elo/result", {**GAME, **match}).ok()
     cluster.post("n1", "/models", {"config": "hex5_2p", "model": MODELS[-1]}).ok()
 
 

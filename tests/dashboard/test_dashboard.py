@@ -104,7 +104,7 @@ async def test_overview_shows_strength_gpus_and_failures_and_links_to_output(pag
     await page.shows("#gpus", "GPU 1 of w1 has been idle")
     assert "$3.60 per hour" in await page.text("#gpus")
     assert await page.text("#strength .badge") == "Yes"
-    assert "Generation 6 compared with generation 1" in await page.text("#strength")
+    assert "Against generation 1, generation 6 won" in await page.text("#strength")
     assert await page.column("#failed .count") == ["3", "1"]
     assert "CUDA out of memory" in await page.text("#failed li") and "onerror" in await page.text("#failed")
     assert "1 render item cannot run" in await page.text("#attention")
@@ -380,7 +380,7 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
             loop = await ok(ask.post("/loop/start", {"board_type": "hex5", "name": name, "endless": True, **labels}))
             await ok(ask.post("/loop/cancel", {"id": loop["id"]}))
         await page.open(node.url + "/#/training")
-        await page.shows("#comparison", "Not clear")
+        await page.shows("#comparison", "Not confirmed")
         assert "node.cost_per_hour" in await page.text("#experiments") and "$" not in await page.text(".page")
         assert await page.evaluate("document.querySelectorAll('#experiments canvas').length") == 3
         assert await page.evaluate("document.querySelector('#experiments').innerHTML.includes('Elo by minutes')")
@@ -544,7 +544,7 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     script = "import('/web/strength.js').then(module => module.strengthVerdict({}))"
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["headline"]) == ("green", f"{gain['value']:+.0f} Elo")
-    assert shown["margin"] == pytest.approx(gain["high"] - gain["value"])
+    assert shown["range"] == f" ({gain['low']:+.0f} to {gain['high']:+.0f}) at generation 6"
     progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")

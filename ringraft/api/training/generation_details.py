@@ -21,7 +21,8 @@ from ringraft.training.history.changes import changes_view, settings_at
 from ringraft.training.history.lines import UNTRAINED, Line
 from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import details_of
-from ringraft.training.ratings.answers import between, interval_view
+from ringraft.training.ratings.answers import between, interval_view, unplayed
+from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.statistics import Interval
 
 PAGE_MAX: Final = 500
@@ -77,13 +78,16 @@ async def compare(call: Call) -> GenerationsCompared:
     first_line, second_line = await lines_of(call.node, variant, [first_key, second_key])
     first = first_line.rated.get(first_model)
     second = second_line.rated.get(second_model)
-    lead = None
+    lead = measured = None
     if first is not None and second is not None:
         lead = await asyncio.to_thread(first_line.ratings.difference, second.model, first.model)
-    words = _words(call.query["first"], call.query["second"], lead)
+        measured = await asyncio.to_thread(measured_lead, first_line.ratings, second.model, first.model)
+    words = _words(call.query["first"], call.query["second"], lead, measured)
+    if measured is None:
+        words["detail"] += f" To play them: ringraft elo match {second_key}@{second_number} {first_key}@{first_number}"
     if first_model == second_model:
         words = {"answer": "Same model", "detail": "Both have the same file."}
-    elif first_key != second_key and lead is not None:
+    elif first_key != second_key and measured is not None:
         words["detail"] += " That holds only if both runs play their matches with the same params."
     return {
         "generations": [
@@ -91,6 +95,7 @@ async def compare(call: Call) -> GenerationsCompared:
             _rated(second_line, second_key, second_number, second_model),
         ],
         "difference": interval_view(lead),
+        "measured": interval_view(measured),
         "answer": words["answer"],
         "detail": words["detail"],
     }
@@ -108,11 +113,12 @@ def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
     }
 
 
-def _words(first: str, second: str, lead: Interval | None) -> Words:
-    if lead is None:
-        detail = f"No rating games link {first} and {second}. A gauntlet between them does: ringraft gauntlet start."
-        return {"answer": "Not comparable", "detail": detail}
-    return between(second, first, lead)
+def _words(first: str, second: str, estimate: Interval | None, measured: Interval | None) -> Words:
+    if measured is not None:
+        return between(second, first, measured)
+    if estimate is not None:
+        return unplayed(second, first, estimate)
+    return {"answer": "Not comparable", "detail": f"No rating games link {first} and {second}."}
 
 
 def routes() -> list[Route]:

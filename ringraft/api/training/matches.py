@@ -1,4 +1,4 @@
-"""Matches between the best models of two experiments.
+"""Matches between the best models of two experiments, or between two generations.
 
 A match is a gauntlet of one round. Its length is fixed, so its interval holds, and its games are rating games, so they
 put both experiments on one scale.
@@ -16,13 +16,16 @@ from ringraft.api.training.progress import lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.run_name import players_of
-from ringraft.base.schema import NAME, Array, Field, Integer, Object
+from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, Object
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
+from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import name_of, params_of
+from ringraft.training.history.lines import Line
 from ringraft.training.history.matches import is_match, match_view
 from ringraft.training.history.progress import newest_matches
 from ringraft.training.planners.steps import STEPS_MAX
@@ -34,7 +37,12 @@ LISTED_MAX: Final = 5
 BODY: Final = Object(
     {
         "config": Field(NAME, "A game or a variant.", required=True),
-        "names": Field(Array(setups.EXPERIMENT, 2, 2, unique=True), setups.WHAT, required=True),
+        "names": Field(Array(setups.EXPERIMENT, 2, 2), setups.WHAT, required=True),
+        "generations": Field(
+            Array(Integer(0, INTEGER_MAX), 2, 2),
+            "The generation that plays for each run. 0 is its best model, which is the default.",
+            refers=True,
+        ),
         "num_games": Field(Integer(2, GAMES_MAX), f"{GAMES} when left out."),
     }
 )
@@ -53,14 +61,20 @@ class Matches(plans.Plans):
         """Each model plays as it is rated. Parameters in which the experiments differ take the game's defaults."""
         tables = call.node.replica.machine.tables
         variant = setups.variant_of(tables, call.body["config"])
+        if len(set(call.body["names"])) == 1 and "generations" not in call.body:
+            raise Problem(
+                "invalid_field", f"/names: has {call.body['names'][0]} twice; name two runs, or two generations"
+            )
         keys = [setups.key_of_name(tables, variant, name) for name in call.body["names"]]
         sides, agents, configs = [], [], []
-        for key, line in zip(keys, await lines_of(call.node, variant, keys), strict=True):
-            if line.best is None:
-                raise Problem("conflict", f"{key} has no best model yet; wait until its first one has passed its gate")
-            sides.append({"name": name_of(key), "generation": line.generations.get(line.best)})
-            agents.append(line.best if line.simulations is None else f"{line.best}@{line.simulations}")
+        lines = await lines_of(call.node, variant, keys)
+        for key, line, number in zip(keys, lines, call.body.get("generations", (0, 0)), strict=True):
+            model = _model_of(tables, key, line, number)
+            sides.append({"name": name_of(key), "generation": number or line.generations.get(model)})
+            agents.append(model if line.simulations is None else f"{model}@{line.simulations}")
             configs.append((await setups.config_of(call, key, line))[1])
+        if agents[0] == agents[1] and "generations" in call.body:
+            raise Problem("conflict", f"/generations: {call.body['generations']} are the same model; name two models")
         if agents[0] == agents[1]:
             raise Problem("conflict", f"{keys[0]} and {keys[1]} have the same best model; wait for a promotion")
         first, second = map(params_of, configs)
@@ -90,13 +104,24 @@ class Matches(plans.Plans):
         return [match_view(first, await self._report(call, first["work_id"], first)) for first in newest]
 
 
+def _model_of(tables: Tables, key: str, line: Line, number: int) -> str:
+    """Return the model of a generation, or for 0 the best one. Raises Problem."""
+    if number:
+        if (generation := generations.generation(tables, key, number)) is None:
+            raise Problem("not_found", f"{key} has no generation {number}: {generations.choices(tables, key)}")
+        return generation.model.hex()
+    if line.best is None:
+        raise Problem("conflict", f"{key} has no best model yet; wait until its first one has passed its gate")
+    return line.best
+
+
 MATCHES: Final = Matches()
 
 
 def routes() -> list[Route]:
     return [
         Route("POST", "/training/match", MATCHES.start, (Role.SUBMITTER,),
-              "Start a match between two runs' best models", "training", writes=True, body=BODY,
+              "Start a match between two runs' best models, or two generations", "training", writes=True, body=BODY,
               problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited"),
               body_example={"config": "hex8", "names": ["baseline", "wide"]},
               doc="`/training/experiments` lists it under `matches`, and `/gauntlet/status` takes its id.",

@@ -129,7 +129,8 @@ def routes() -> list[Route]:
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
                   "rests on games that decided a promotion. `verdict` says whether the models that are not abandoned "
                   "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, and `recent_gain` "
-                  "over `since_generation`, with 95 % intervals from rating games alone. `games` counts self-play, "
+                  "over `since_generation`, each from the games between the two. `milestones` has all such "
+                  "scores, and those against fixed agents. `games` counts self-play, "
                   "and `stats` has the means of its results' `stats` for each generation that played. "
                   + AGE_DOC,
               query={"config": Field(NAME, variants.WHAT, required=True),

@@ -28,7 +28,7 @@ def warnings(call: Call, settings: LoopSettings) -> list[str]:
         found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
     if settings.rating_share == 0:
         active = (name for name in ("on_collapse", "on_plateau") if settings.value_of(name) != "warn")
-        found += (f"with rating_share=0, {name} sees only the games of a gate" for name in active)
+        found += (f"with rating_share=0, {name} sees only the games of gates and milestones" for name in active)
     return found
 
 

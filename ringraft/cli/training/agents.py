@@ -6,6 +6,7 @@ import string
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.base.outcomes import elo_text
 from ringraft.cli.support.output import OutputFormat, as_text, output_format, wants_csv, wants_everything
 from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.request import Cell, Rows
@@ -41,10 +42,10 @@ def rating_columns(heading: str, name: str) -> dict[str, Cell]:
     return {heading: _part(name, "elo"), "ERROR#": _part(name, "error"), "PROVISIONAL": _part(name, "is_provisional")}
 
 
-def interval_columns(heading: str, name: str, form: str = "{value:.0f} ({low:.0f} to {high:.0f})") -> dict[str, Cell]:
+def interval_columns(heading: str, name: str, *, is_signed: bool = False) -> dict[str, Cell]:
     """The column of the interval in a row's field ``name``. CSV has two more for its bounds."""
     if not wants_csv():
-        return {heading: lambda row: row[name] and form.format_map(row[name])}
+        return {heading: lambda row: row[name] and elo_text(row[name], unit="", sign="+" if is_signed else "-")}
     stem = heading.removesuffix("#")
     return {heading: _part(name, "value"), f"{stem} LOW#": _part(name, "low"), f"{stem} HIGH#": _part(name, "high")}
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import even_text
+from ringraft.base.outcomes import elo_text, even_text
 from ringraft.base.run_name import RunName, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -32,7 +32,7 @@ from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments, matrix, result_commands, result_exclusions
-from ringraft.cli.training.agents import BOUNDS, agent_text, short_agent
+from ringraft.cli.training.agents import agent_text, interval_columns, short_agent
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
@@ -170,12 +170,59 @@ async def progress(target: Target, run: RunName | None) -> None:
 
     The default is the most recently active run.
 
-    The gain and its 95 % interval rest on rating games alone. The dashboard shows the same answer.
+    The gain and its 95 % interval are measured by the newest milestone. The dashboard shows the same answer.
 
     \b
     Examples:
       ringraft elo progress hex8
     """
+    found, known = await _progress_of(target, run)
+    if (verdict := found.get("verdict")) is None:
+        raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
+    bounds: Answer = None if verdict.get("fall") else verdict["gain"]
+    gain = bounds and f"{elo_text(bounds)} at generation {verdict['generation']}"
+    fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
+    answer = {"config": found["config"], "best": found["best"], **verdict}
+    render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
+
+
+@elo.command()
+@RUN
+@cluster_command
+@watchable
+async def milestones(target: Target, run: RunName | None) -> None:
+    """List a run's scores against earlier models and fixed agents, over time.
+
+    The default is the most recently active run.
+
+    Each time the run has grown by half, its best model plays these opponents. A score of 0.5 is even.
+
+    \b
+    Examples:
+      ringraft elo milestones hex8
+      ringraft elo milestones hex8 -o csv > scores.csv
+    """
+    found, _ = await _progress_of(target, run)
+    if "milestones" not in found:
+        raise CommandFailed(ExitCode.ERROR, "this voter's release has no milestones; upgrade the voters")
+    columns: dict[str, Cell] = {
+        "GENERATION#": "generation",
+        "OPPONENT": lambda row: row["agent"] or f"{found['config']}@{row['opponent_generation']}",
+        "WINS#": "wins",
+        "DRAWS#": "draws",
+        "LOSSES#": "losses",
+        "+VOID#": "void",
+        "!SCORE#": lambda row: f"{row['score']['value']:.3f}",
+        "+LOW#": lambda row: f"{row['score']['low']:.3f}",
+        "+HIGH#": lambda row: f"{row['score']['high']:.3f}",
+        **interval_columns("ELO#", "elo", is_signed=True),
+    }
+    rows = Rows("items", columns, f"{found['config']} has not finished a milestone")
+    render({"config": found["config"], "items": found["milestones"]}, rows)
+
+
+async def _progress_of(target: Target, run: RunName | None) -> tuple[Answer, list[str]]:
+    """Return a run's progress, and the names of all runs. Raises CommandFailed if it is none of them."""
     known = await trained_configs(target.client)
     found = await Ratings(target.client).progress(known[0] if run is None else run.run)
     experiments = [key for key in known if key.startswith(f"{found['config']}:")]
@@ -184,13 +231,7 @@ async def progress(target: Target, run: RunName | None) -> None:
         raise CommandFailed(ExitCode.ERROR, f"{run} has no models; try {others}")
     if experiments and not found["models"]:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
-    if (verdict := found.get("verdict")) is None:
-        raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
-    bounds: Answer = None if verdict.get("fall") else verdict["gain"]
-    gain = bounds and "{:+d} Elo ({:+d} to {:+d})".format(*(round(bounds[name]) for name in BOUNDS))
-    fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
-    answer = {"config": found["config"], "best": found["best"], **verdict}
-    render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
+    return found, known
 
 
 def _is_rated(row: Answer) -> bool | str:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import format_dollars, match_lines
-from ringraft.base.run_name import FORM, RUN_FORM, UNNAMED, RunName
+from ringraft.base.run_name import FORM, UNNAMED, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -39,13 +39,12 @@ async def trained_configs(client: Client) -> list[str]:
 
 async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[str]]:
     """Return the game of these runs, and their names as the API takes them. Raises UsageError, ClientError."""
-    hint = "play a generation with `ringraft gauntlet start`"
-    runs = [parse_run(word, takes_generation=False, hint=hint) for word in words]
+    runs = [parse_run(word) for word in words]
     games = dict.fromkeys(run.game for run in runs)
     if len(games) > 1 and len({(await Datasets(client).get(game))["config"] for game in games}) > 1:
         raise click.UsageError(f"{' and '.join(games)} are different games or variants; give runs of one")
     names = [run.name or UNNAMED for run in runs]
-    if len(set(names)) < len(names):
+    if len({(run.name, run.generation) for run in runs}) < len(runs):
         raise click.UsageError(f"{' '.join(words)} names one run twice; give different runs")
     return runs[0].game, names
 
@@ -78,7 +77,8 @@ async def compare(target: Target, game: str | None, others: tuple[str, ...]) -> 
     The name - is the run without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that
     differ. --json also has each run's Elo by generation, games, hours and dollars.
 
-    Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval.
+    Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval. The answer rests
+    on the games between the two models, which elo match plays. ELO is the estimate of the ratings for generation GEN.
 
     \b
     Examples:
@@ -117,7 +117,7 @@ def _print_difference(found: Body) -> None:
     ]
     columns: dict[str, Cell] = {"GENERATION": "name", "MODEL": "model", **rating_columns("!ELO#", "rating")}
     columns |= {"+LEAD#": "value", "+LOW#": "low", "+HIGH#": "high"}
-    Rows("", columns)([first, second | (found["difference"] or {})])
+    Rows("", columns)([first, second | (found.get("measured") or found["difference"] or {})])
 
 
 def _print_comparison(found: Body) -> None:
@@ -128,13 +128,13 @@ def _print_comparison(found: Body) -> None:
         "NAME": "name",
         "!ELO#": lambda row: None if row["elo"] is None else round(row["elo"]),
         "!±#": lambda row: None if row["elo"] is None else round(row["error"]),
-        "?GEN#": "generations",
+        "?GEN#": lambda row: row.get("rated_generation") or row["generations"],
         "?GAMES#": "games",
         "HOURS#": lambda row: _hours(row["hours"]),
         "COST#": lambda row: (
             row["dollars"] if row["dollars"] is None or wants_csv() else format_dollars(row["dollars"])
         ),
-        **interval_columns("+BEHIND#", "difference", "{value:+z.0f} ({low:+z.0f} to {high:+z.0f})"),
+        **interval_columns("+BEHIND#", "difference", is_signed=True),
         "+LOOP": "loop",
         "!DIFFERS~": lambda row: _differs(row, found["differences"]),
     }
@@ -184,13 +184,13 @@ def _match_lines(played: Body) -> list[str]:
 
 
 @click.command()
-@click.argument("game", metavar=RUN_FORM, shell_complete=completion.configs)
-@click.argument("others", nargs=-1, required=True, metavar=RUN_FORM, shell_complete=completion.configs)
+@click.argument("game", metavar=FORM, shell_complete=completion.configs)
+@click.argument("others", nargs=-1, required=True, metavar=FORM, shell_complete=completion.configs)
 @click.option("--games", type=click.IntRange(2, 100_000), default=None, help="The number of games. Default: 200.")
 @click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
 @cluster_command
 async def match(target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool) -> int:
-    """Play the best models of two runs against each other.
+    """Play the best models of two runs, or two generations, against each other.
 
     The games count for the ratings, and so put both runs on one scale. Prints the match's id, which ringraft
     gauntlet cancel takes.
@@ -198,14 +198,18 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
     \b
     Examples:
       ringraft elo match hex8:baseline hex8:wide --games 400 --wait
+      ringraft elo match hex8@40 hex8@1
     """
+    generations = None
     if len(others) == 1:
+        if "@" in game + others[0]:
+            generations = [parse_run(word).generation or 0 for word in (game, *others)]
         game, names = await _names_of(target.client, (game, *others))
     elif len(others) == 2 and not _are_runs(game, others):
         names = list(others)
     else:
         raise click.UsageError("give exactly two runs, as in: ringraft elo match hex8:baseline hex8:wide")
-    started = await Ratings(target.client).match(game, names, num_games=games)
+    started = await Ratings(target.client).match(game, names, generations=generations, num_games=games)
     warn(started["warnings"])
     if not wait:
         render(started, printed(started["id"]))

@@ -992,6 +992,16 @@ class Mixing:
     wall_ms: int
 
 
+@record
+class LastMilestone:
+    """A run's newest milestone. ``training.milestones`` reads it."""
+
+    generation: int
+    """The run's newest generation at that time."""
+    model: bytes
+    work_ids: tuple[str, ...]
+
+
 @stored("ancestry", key=lambda one: one.key, since=8)
 class AncestryRecord(Stored):
     """What concerns all generations of a variant or an experiment. ``training.generations`` reads it."""
@@ -1014,6 +1024,7 @@ class AncestryRecord(Stored):
     forked_from: tuple[str, int] | None = None
     """The key and the generation that its first model is a fork of."""
     mixing: Mixing | None = None
+    milestone: Annotated[LastMilestone | None, Since(11)] = None
 
 
 @stored("outlier", key=lambda one: one.node_id.lower(), since=8)

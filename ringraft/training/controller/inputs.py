@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from dataclasses import replace
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
 from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations, lag, loops, protection
+from ringraft.state.training import generations, lag, loops, milestones, protection
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of, span_of, window_of
 from ringraft.state.training.decide.dataset import DATASETS_MAX
@@ -23,6 +24,7 @@ from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.loop_progress import Progress
+from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.standing import RunGames, Standing
 from ringraft.training.planners.steps import FinishedItem
 
@@ -79,7 +81,29 @@ def read_models(tables: Tables, key: str) -> Standing:
         generations={model.hex(): numbers[key, model][-1] for model in trained if (key, model) in numbers},
         choices=generations.ancestry_of(tables, key).choices,
         peer=None if source == key else best_of(tables, source),
+        milestones=_read_schedule(tables, best),
     )
+
+
+def _read_schedule(tables: Tables, best: ConfigRecord) -> Schedule | None:
+    key = best.class_key
+    if tables.version < milestones.MILESTONES_SINCE or not best.model:
+        return None
+    abandoned = generations.ancestry_of(tables, key).abandoned
+    numbers: dict[str, int] = {}
+    for number in generations.numbers(tables, key):
+        if not (abandoned and generations.is_within(abandoned, number)):
+            numbers.setdefault(tables.generations[key, number].model.hex(), number)
+    if best.model.hex() not in numbers:
+        return None
+    bests = {model.hex() for model in (*best.former, best.model)}
+    earlier = (model.hex() for _, model in best.earlier)
+    first = next((model for model in earlier if model in numbers), best.model.hex())
+    first = min(first, best.model.hex(), key=numbers.__getitem__)  # A user may have promoted an older model.
+    last = None
+    if (milestone := milestones.last_of(tables, key)) is not None:
+        last = bisect(list(numbers.values()), milestone.generation), milestone.model.hex()
+    return Schedule.of(list(numbers), bests, first, best.model.hex(), last)
 
 
 def with_strength(standing: Standing, tables: Tables, loop: LoopRecord) -> Standing:

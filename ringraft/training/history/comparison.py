@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from ringraft.games.description import Description
-from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict
+from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, MatchVerdict
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, Milestone
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import games_of
@@ -14,9 +14,9 @@ from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run,
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
-from ringraft.training.ratings.answers import between, interval_view
+from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
-from ringraft.training.ratings.statistics import Interval
+from ringraft.training.ratings.measured import measured_lead
 
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
@@ -120,14 +120,31 @@ def _verdict(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> Ex
             "A match between them links them."
         )
         return {**early, "state": "unlinked", "answer": "Not comparable", "detail": detail}
-    # The closest rival is the one whose interval reaches highest, which need not be the second.
-    rival, rating = max(rated[1:], key=lambda pair: gap["high"] if (gap := pair[0]["difference"]) else 0)
-    if rating.model == top.model:
-        detail = f"{leader} and {label(rival['name'])} arrived at the same model file."
+    if same := [label(row["name"]) for row, rating in rated[1:] if rating.model == top.model]:
+        detail = f"{leader} and {same[0]} arrived at the same model file."
         return {**early, "state": "same", "answer": "Same model", "detail": detail}
-    gap = ratings.difference(rating.model, top.model)
-    assert gap is not None
-    return {**early, **between(leader, label(rival["name"]), Interval(-gap.value, -gap.high, -gap.low))}
+    return {**early, **_from_own_games(rated, ratings)}
+
+
+def _from_own_games(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> MatchVerdict:
+    """Return the verdict on the first experiment and its closest rival, which need not be the second."""
+    (leader, top), *rivals = rated
+    leads = []
+    for rival, rating in rivals:
+        lead = measured_lead(ratings, top.model, rating.model)
+        if lead is None:
+            estimate = ratings.difference(top.model, rating.model)
+            assert estimate is not None
+            words = unplayed(label(leader["name"]), label(rival["name"]), estimate)
+            return _with_generations(words, leader, rival)
+        leads.append((lead, rival))
+    lead, rival = min(leads, key=lambda pair: pair[0].low)
+    return _with_generations(between(label(leader["name"]), label(rival["name"]), lead), leader, rival)
+
+
+def _with_generations(words: MatchVerdict, *rows: Experiment) -> MatchVerdict:
+    models = " and ".join(f"generation {row['rated_generation']} of {label(row['name'])}" for row in rows)
+    return {**words, "detail": f"{words['detail']} This compares {models}."}
 
 
 def _with_unequal_matches(verdict: ExperimentsVerdict, entries: Sequence[Entry]) -> ExperimentsVerdict:

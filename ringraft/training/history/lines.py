@@ -11,10 +11,10 @@ from typing import Any
 from ringraft.archive.store import Archive
 from ringraft.responses.ratings import Verdict
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import Check, ConfigRecord
+from ringraft.state.records import ACTIVE, Check, ConfigRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training import generations, milestones
+from ringraft.state.training.datasets import SEPARATOR, key_of
 from ringraft.state.training.protection import check_of, fall_of
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.progress import models_of_experiments, trained_models
@@ -22,7 +22,7 @@ from ringraft.training.history.results import Results
 from ringraft.training.ratings.answers import view
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.verdict import State, verdict
+from ringraft.training.ratings.verdict import Run, State, verdict
 
 MODELS_MAX = 1000
 GATES_MAX, GATE_STEPS_MAX = 4, 100
@@ -63,6 +63,13 @@ class Line:
     fall: Check | None = None
     check: Check | None = None
     """The last check for a fall, which may still run."""
+    key: str = ""
+    bests: frozenset[str] = frozenset()
+    """The models that have been the best."""
+    first: str | None = None
+    playing: str | None = None
+    is_training: bool = False
+    """These three are as in ``Run``."""
 
 
 async def read_lines(
@@ -86,6 +93,8 @@ async def read_lines(
     configs = dict(tables.configs)
     recorded = [list(generations.numbers(tables, key)) if generations.newest(tables, key) else [] for key in keys]
     in_gate = {key: _in_gate(tables, key, rows[-GATES_MAX:]) for key, (rows, _) in zip(keys, trained, strict=True)}
+    playing = {key: (milestones.playing_model(tables, key) or b"").hex() or None for key in keys}
+    training = _runs_in_training(tables)
 
     def build() -> list[Line]:
         named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
@@ -95,30 +104,61 @@ async def read_lines(
             line = _line(key, configs.get(key), models, others, ratings, rated, now_ms)
             line = _with_recorded(line, tables, key, numbers, limit)
             line = replace(line, fall=fall_of(tables, key), check=check_of(tables, key))
+            line = with_bests(line, tables, key)
+            line = replace(line, playing=playing[key], is_training=key in training)
             lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
     return await asyncio.to_thread(build)
 
 
+def with_bests(line: Line, tables: Tables, key: str) -> Line:
+    record = tables.configs.get(key) or ConfigRecord(key)
+    bests = frozenset(model.hex() for model in (*record.former, record.model))
+    return replace(line, key=key, bests=bests, first=record.earlier[0][1].hex() if record.earlier else None)
+
+
+def _runs_in_training(tables: Tables) -> set[str]:
+    keys = {loop.key for loop in tables.loops.values() if loop.state == ACTIVE}
+    campaigns = (campaign.order for campaign in tables.campaigns.values() if not campaign.has_ended)
+    return keys | {key_of(order) for order in campaigns if order.is_training and not order.loop}
+
+
+def agents_of(line: Line) -> dict[str, str]:
+    """Return the agent of each model, oldest first. Abandoned models are left out."""
+    kept = (model for model in line.generations if model not in line.abandoned)
+    return {model: line.rated[model].model if model in line.rated else model for model in kept}
+
+
+def run_of(line: Line) -> Run:
+    agents = agents_of(line)
+    return Run(
+        models=list(agents.values()),
+        best=agents.get(line.best or ""),
+        bests={agents[model] for model in line.bests if model in agents},
+        first=agents.get(line.first or ""),
+        playing=agents.get(line.playing or ""),
+        is_training=line.is_training,
+    )
+
+
 def verdict_of(line: Line) -> Verdict:
-    """Abandoned models are left out."""
-    own = (model for model in line.generations if model not in line.abandoned)
-    agents = {model: line.rated[model].model if model in line.rated else model for model in own}
+    agents, run = agents_of(line), run_of(line)
     numbers = {agent: line.generations[model] for model, agent in agents.items()}
-    best = agents.get(line.best or "")
     after = line.generations.get(line.best or "", 0)
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
-    found = verdict(line.ratings, list(numbers), best)
+    found = verdict(line.ratings, run)
     if (fall := line.fall) is not None:
         alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
-        shown = view(replace(found, state=State.LOSING, peak=None), numbers, best, in_gate, alarm)
+        shown = view(replace(found, state=State.LOSING), numbers, run, line.key, in_gate, alarm)
         return {**shown, "fall": "confirmed"}
     if (check := line.check) is not None and check.step:
         alarm = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
-        shown = view(replace(found, peak=None), numbers, best, in_gate, f"{alarm}, which extra games will check.")
+        if found.state is State.GAINING:
+            found = replace(found, state=State.UNCLEAR)
+        shown = view(found, numbers, run, line.key, in_gate, f"{alarm}, which extra games will check.")
         return {**shown, "fall": "suspected"}
-    return view(found, numbers, best, in_gate)
+    return view(found, numbers, run, line.key, in_gate)
 
 
 class Verdicts:

@@ -56,7 +56,10 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
             counts, elo = {name: one.get(name, 0) for name in counts}, one["elo"] if games else None
             if games and report["state"] == "done":
                 lead = Interval(*(one["elo"][at] for at in ("value", "low", "high")))
-                verdict = between(label(names[0]), label(names[1]), lead)
+                labels = [label(name) for name in names]
+                if names[0] == names[1]:
+                    labels = [f"generation {side['generation']}" for side in sides]
+                verdict = between(labels[0], labels[1], lead)
     return {
         "id": first["work_id"],
         "state": report["state"],

@@ -39,7 +39,7 @@ def matrix_of(key: str, line: Line, wanted: range, size: int, run_of: Callable[[
     width = _group_width(generations.values(), size)
     groups = _groups(generations.values(), width)
     rows = {number: row for row, group in enumerate(groups) for number in group}
-    pairings = list(_pairings_of(generations, line.ratings.pairings()))
+    pairings = list(_pairings_of(generations, line.ratings.pairings(None)))
     opponents = {pairing.opponent for pairing in pairings}
     named = {agent: agent for agent in opponents if model_of(agent) == (None, None)}
     foreign = _other_runs(line, opponents, run_of)
@@ -49,7 +49,7 @@ def matrix_of(key: str, line: Line, wanted: range, size: int, run_of: Callable[[
     places |= {agent: columns[side] for agent, side in (named | foreign).items() if side in columns}
 
     cells: dict[tuple[int, int], Tallies] = defaultdict(lambda: defaultdict(list))
-    for agent, opponent, tally, players in pairings:
+    for agent, opponent, tally, players, _ in pairings:
         row, column = places[agent], places.get(opponent)
         # Within a group, the games count for the newer model.
         if column is None or (row == column and generations[agent] < generations[opponent]):
@@ -89,15 +89,11 @@ def _pairings_of(agents: Mapping[str, int], pairings: Iterable[Pairing]) -> Iter
     One seat against several is not turned round, because each of two agents can lose when it is alone.
     """
     for pairing in pairings:
-        agent, opponent, tally, players = pairing
+        agent, opponent, tally, players, _ = pairing
         if agent in agents:
             yield pairing
         if opponent in agents and players == 2:
-            yield Pairing(opponent, agent, _turned(tally), players)
-
-
-def _turned(tally: Tally) -> Tally:
-    return Tally(tally.losses, tally.draws, tally.wins, tally.pairs, tally.equal_pairs, tally.shared, tally.void)
+            yield Pairing(opponent, agent, tally.turned, players)
 
 
 def _sum_of(tallies: Collection[Tally]) -> Tally:

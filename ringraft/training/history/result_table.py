@@ -24,6 +24,7 @@ from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
+from ringraft.state.training.milestones import ID_PATTERNS
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.ratings.sums import Summed
@@ -80,6 +81,7 @@ _SELECT: Final = (
     "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
     f"is_gate, game_result.id, shared, void {_JOINED} {_DETAIL}"
 )
+_IS_OF_MILESTONE: Final = " OR ".join(f"key GLOB '{pattern}'" for pattern in ID_PATTERNS)
 _OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
 
 
@@ -375,21 +377,22 @@ def summed(
     # The plus makes SQLite use the range of rowids.
     sums = (
         "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
-        "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games "
-        f"FROM game_result {_DETAIL} "
+        "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games, "
+        f"{_IS_OF_MILESTONE} AS of_milestone FROM game_result {_DETAIL} "
         f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} AND id NOT IN ({left_out}) "
-        "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared"
+        "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared, of_milestone"
     )
     sql = (
-        "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points, shared, void_games "
-        f"FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing WHERE is_rated OR points IS NULL"
+        "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points, shared, void_games, "
+        f"of_milestone FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing "
+        "WHERE is_rated OR points IS NULL"
     )
     found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall()
     return [
         Summed(config, _agents_of(agents), bool(is_gate), first_ms, results,
                None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct,
-               _shared_of(shared), int(void))
-        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void in found
+               _shared_of(shared), int(void), bool(of_milestone))
+        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void, of_milestone in found
     ]  # fmt: skip
 
 

@@ -111,6 +111,8 @@ class Settings(ConfigPart):
     rating_share: float = RATING_SHARE
     played: int = 0
     """The self-play games behind the candidate. The rating games are a share of these and of the gate's."""
+    final_games: int = 0
+    """Those of the loop whose last model is the candidate."""
     seed: int | None = None
 
 
@@ -282,7 +284,7 @@ def model_name(agent: str) -> str:
 
 
 def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """Promote a passing candidate, and add the best model's rating games.
+    """Promote a passing candidate, and add the best model's rating games and its milestone.
 
     A candidate that has not played the current best model is tested again.
     """
@@ -299,7 +301,8 @@ def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str
         return step
     games, turn = gauntlet.settings.played + report["games"], derived_seed(candidate) % TURNS
     seed = None if (base := _seed(gauntlet, 0)) is None else derived_seed(base, candidate)
-    spawn = judge.rating_matches("", best, earlier, games, turn, seed)
+    milestone = judge.milestone_matches("", best, games, seed, gauntlet.settings.final_games)
+    spawn = judge.rating_matches("", best, earlier, games, turn, seed, milestone) + milestone
     spawn += judge.control_match("", best, standing.generations.get(candidate, 0), games, seed)
     return replace(step, spawn=tuple(spawn))
 

@@ -2,7 +2,8 @@
 
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
-agents. Only those measure the gain. They are counted in *rotations*, in which the best model has each seat once.
+agents. Only those are rated. They are counted in *rotations*, in which the best model has each seat once.
+Now and then a *milestone* measures the gain; see ``milestones``.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
 
+from ringraft.state.training.milestones import MILESTONE_PART
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.planners.game import Game
@@ -24,6 +26,10 @@ from ringraft.training.seeds import derived_seed
 
 RATING_GAMES_MAX: Final = 400
 """The most rating games after one decision. They measure a model to about 35 Elo."""
+RATING_GAMES_KEPT: Final = 100
+"""A milestone takes the place of a decision's rating games beyond these."""
+BOOK_LINES_APART: Final = 100_000
+"""The games of a milestone are numbered after so many rotations, so that a book gives them other lines than a gate."""
 RATING_OPPONENTS_MAX: Final = 4
 RATING_MATCH_MIN: Final = 4
 """Another opponent is added only for this many games, because each item has to fetch and load its models."""
@@ -152,7 +158,14 @@ class Judge:
         ]
 
     def rating_matches(
-        self, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int | None
+        self,
+        prefix: str,
+        best: str,
+        earlier: Earlier,
+        other_games: int,
+        turn: int,
+        seed: int | None,
+        milestone: Sequence[Item] = (),
     ) -> list[Item]:
         """Create the rating games that follow one decision, for which ``other_games`` were played.
 
@@ -162,6 +175,8 @@ class Judge:
         per_turn = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
         earlier_rotations = int(turn * per_turn)
         rotations = int((turn + 1) * per_turn) - earlier_rotations
+        milestone_games = sum(item["config"]["num_games"] for item in milestone)
+        rotations = min(rotations, max(RATING_GAMES_KEPT // seats, rotations - milestone_games // seats))
         games_against: Counter[str] = Counter()
         for opponents, share in self._rating_shares(best, earlier, rotations, turn):
             for place, opponent in enumerate(opponents):
@@ -194,15 +209,41 @@ class Judge:
 
     def _choose_opponents(self, best: str, earlier: Earlier, room: int, turn: int) -> list[str]:
         """Return ``room`` opponents. The run's strongest model and its peer take the places of drawn ones."""
-        # A built-in game's other agents are slow searches that measure nothing new.
-        agents = self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
-        opponents = _draw_opponents(best, earlier, agents, room, turn, self.standing.distant)
+        opponents = _draw_opponents(best, earlier, self._agents, room, turn, self.standing.distant)
         strongest, peer = self.standing.strongest, self.standing.peer
         if strongest and strongest not in (best, *opponents) and (room > 2 or turn % STRONGEST_EVERY == 0):
             opponents[min(1, room - 1)] = strongest
         if peer and peer != best and (room > 2 or turn % PEER_EVERY == 1):
             opponents[-1] = peer
         return opponents
+
+    @property
+    def _agents(self) -> Sequence[str]:
+        # A built-in game's other agents are slow searches that measure nothing new.
+        return self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
+
+    def milestone_matches(
+        self, prefix: str, best: str, other_games: int, seed: int | None, final_games: int = 0
+    ) -> list[Item]:
+        """Create a milestone of the run's best model, if it is due. ``other_games`` were played for its generation.
+
+        A loop's last one is always due, and has at least its ``final_games``.
+        """
+        schedule = self.standing.milestones
+        if schedule is None or not schedule.is_wanted(best, is_last=bool(final_games)):
+            return []
+        seats = self.game.players
+        total = schedule.count_games(other_games, self.games_per_item, at_least=final_games)
+        shares = schedule.share_games(total, self._agents, is_new_best=best != self.standing.best)
+        items = []
+        for place, (opponent, games) in enumerate(shares.items()):
+            part = f"{prefix}{MILESTONE_PART}.{place}"
+            own_seed = None if seed is None else derived_seed(seed, part, bits=53)
+            items += self.match(part, (best, opponent), range(seats * math.ceil(games / seats)), own_seed)
+        if self.standing.takes_first_game:
+            for item in items:
+                item["config"]["first_game"] += BOOK_LINES_APART * seats
+        return items
 
     def control_match(self, prefix: str, model: str, generation: int, other_games: int, seed: int | None) -> list[Item]:
         """Create the games of a model against itself, if they are due. They show whether matches favour a side.

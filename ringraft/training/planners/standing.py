@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ringraft.training.planners.milestones import Schedule
+
 Earlier = Sequence[tuple[int, str]]
 """Former best models, oldest first, each with the number of its promotion."""
 
@@ -76,6 +78,8 @@ class Standing:
     item_games: Mapping[str, int] = field(default_factory=dict)
     """Both are by stage, as in the game's ``Declaration``."""
     games: RunGames = field(default_factory=RunGames)
+    milestones: Schedule | None = None
+    """None before the first best model, and while a voter is older than 0.7."""
 
     def has_newer_best(self, candidate: str) -> bool:
         return candidate in self.trained and self.best in self.trained[self.trained.index(candidate) + 1 :]

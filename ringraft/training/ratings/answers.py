@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Final
 
+from ringraft.base.outcomes import elo_text, even_note, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings.statistics import Interval
-from ringraft.training.ratings.verdict import State, Verdict
+from ringraft.training.ratings.verdict import Played, Run, State, Verdict
 
 ANSWERS: Final = {
     State.TOO_EARLY: "Too early",
@@ -24,22 +26,34 @@ def interval_view(found: Interval | None) -> ratings.Interval | None:
 
 
 def view(
-    found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int = 0, alarm: str = ""
+    found: Verdict, generations: Mapping[str, int], run: Run, key: str, in_gate: int = 0, alarm: str = ""
 ) -> ratings.Verdict:
-    """``generations`` has the number of each model's agent, and ``best`` is the agent of the best model.
+    """``generations`` has the number of each model's agent, and ``key`` names the run.
 
     ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
     """
-    sentences = _sentences(found, generations, best, in_gate, has_alarm=bool(alarm))
+    gain, recent = found.gain, found.recent
+    if found.model is None:
+        sentences = ["A rating needs a finished match." if generations else "No training has finished."]
+    elif found.uneven_score is not None:
+        seats = "A match must give the candidate one seat, each in turn, and the opponent all others."
+        sentences = [uneven_text(found.uneven_score), seats]
+    elif gain is None and not found.unplayed:
+        rejections = _rejections(found, run, in_gate) or ["No newer model is rated yet."]
+        sentences = [f"Generation {generations[found.model]} is the best.", *rejections]
+    else:
+        sentences = _scores(found, generations, has_alarm=bool(alarm))
+        sentences += _missing_games(found, generations, run, key)
+        sentences += _rejections(found, run, in_gate)
     answer: ratings.Verdict = {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
         "detail": " ".join([alarm, *sentences] if alarm else sentences),
         "generation": generations.get(found.model or ""),
-        "gain": interval_view(found.gain),
-        "first_generation": generations.get(found.first or ""),
-        "recent_gain": interval_view(found.recent),
-        "since_generation": generations.get(found.since or ""),
+        "gain": interval_view(gain.score.elo) if gain else None,
+        "first_generation": generations[gain.opponent] if gain else None,
+        "recent_gain": interval_view(recent.score.elo) if recent else None,
+        "since_generation": generations[recent.opponent] if recent else None,
         "newer_models": found.newer,
     }
     if found.uneven_score is not None:
@@ -51,55 +65,81 @@ def uneven_text(score: float) -> str:
     return f"No rating holds: models score {score:.2f} against themselves, where 0.5 is even."
 
 
-def _sentences(
-    found: Verdict, generations: Mapping[str, int], best: str | None, in_gate: int, *, has_alarm: bool
-) -> list[str]:
-    if found.model is None:
-        return ["A rating needs a finished match." if generations else "No training has finished."]
-    if found.uneven_score is not None:
-        return [
-            uneven_text(found.uneven_score),
-            "A match must give the candidate one seat, each in turn, and the opponent all others.",
-        ]
-    name = f"Generation {generations[found.model]}"
+def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) -> list[str]:
+    """The headline has the Elo against the first model, unless an alarm takes its place."""
+    gain, recent = found.gain, found.recent
+    if found.model is None or gain is None:
+        return []
+    elo = f": {_elo(gain.score.elo)}" if has_alarm else ""
+    subject = f"generation {generations[found.model]}"
+    note = even_note(gain.score.players)
+    sentences = [f"Against generation {generations[gain.opponent]}, {subject} {_record(gain)}{note}{elo}."]
+    if recent is not None and recent.opponent != gain.opponent:
+        sentences.append(
+            f"Against generation {generations[recent.opponent]}, it {_record(recent)}: {_elo(recent.score.elo)}."
+        )
+    if found.is_within_luck and not has_alarm:
+        sentences.append("With repeated looks, that could still be luck.")
+    if found.estimate is not None:
+        sentences.append(f"The ratings estimate {round(found.estimate.value):+d} Elo, which is clearly too high.")
+    return sentences
+
+
+def _missing_games(found: Verdict, generations: Mapping[str, int], run: Run, key: str) -> list[str]:
+    """Say which games the best model has not played, and how it gets them."""
+    if run.playing in generations:
+        return [f"Generation {generations[run.playing]} is playing a milestone."]
+    best = generations.get(run.best or "") or max(generations.values())
+    is_measured = found.gain is not None and generations[found.model or ""] == best
+    if run.is_training and (found.state is State.UNCONFIRMED or not is_measured):
+        return [f"The best model, generation {best}, has not played a milestone yet."]
+    if not found.unplayed:
+        return [] if is_measured else [f"The best model, generation {best}, has not played a milestone."]
+    opponents = " or ".join(str(generations[opponent]) for opponent in found.unplayed)
+    command = f"ringraft elo match {key}@{best} {key}@{generations[found.unplayed[0]]}"
+    return [f"Generation {best} has no rating games against generation {opponents}; `{command}` plays some."]
+
+
+def _rejections(found: Verdict, run: Run, in_gate: int) -> list[str]:
     rejected = max(0, found.newer - in_gate)
-    newer = (
-        f"The last {rejected} models" if rejected > 1 else "The last tested model" if in_gate else "The newest model"
-    )
-    kept = [f"{newer} did not replace {'it' if found.model == best else 'the best one'}."] if rejected else []
-    kept += ["A newer model is in its gate."] if in_gate else []
-    if found.state is State.UNCONFIRMED:
-        return [
-            f"The gain of {name.lower()} is not yet confirmed: no rating games compare it with an older model.",
-            "Games that decided a promotion do not count.",
-        ]
-    if found.first is None or found.since is None or found.gain is None or found.recent is None:
-        return [f"{name} is the best.", *(kept or ["No newer model is rated yet."])]
-    gain = f": {_elo(found.gain)}" if has_alarm else ""
-    sentences = [f"{name} compared with generation {generations[found.first]}{gain}."]
-    if found.since not in (found.first, found.model):
-        sentences.append(f"Since generation {generations[found.since]}: {_elo(found.recent)}.")
-    if best is not None and found.model != best:
-        sentences.append(f"The best model, generation {generations[best]}, has no rating games yet.")
-    if found.peak is not None:
-        sentences.append(f"It seems much weaker than generation {generations[found.peak]}.")
-    elif found.is_contradicted:
-        sentences.append("The games against old models and fixed agents do not show this gain.")
-    elif not has_alarm and found.state is State.UNCLEAR and found.gain.low > 0 and found.recent.low > 0:
-        sentences.append("Among this many models, that could still be luck.")
-    return sentences + kept
+    newer = "The last tested model" if in_gate else "The newest model"
+    if rejected > 1:
+        newer = f"The last {rejected} models"
+    sentences = []
+    if rejected:
+        sentences.append(f"{newer} did not replace {'it' if found.model == run.best else 'the best one'}.")
+    if in_gate:
+        sentences.append("A newer model is in its gate.")
+    return sentences
 
 
 def between(first: str, second: str, lead: Interval) -> ratings.MatchVerdict:
-    """The verdict on two experiments. ``lead`` is the Elo of the first over the second."""
-    if lead.value < 0:
-        first, second, lead = second, first, Interval(-lead.value, -lead.high, -lead.low)
-    elo = f"{round(lead.value):,} Elo ({round(lead.low):+,} to {round(lead.high):+,})"
+    """The verdict on two models. ``lead`` is the Elo of the first over the second, in their own games."""
+    if lead.low + lead.high < 0:
+        first, second, lead = second, first, lead.negated
+    elo = elo_text(asdict(lead), sign="-")
     if lead.low > 0:
         return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {elo}."}
     detail = f"The lead of {first} over {second}, {elo}, could be luck. More games narrow the interval."
     return {"state": "unclear", "answer": "Not clear", "detail": detail}
 
 
-def _elo(gain: Interval) -> str:
-    return f"{round(gain.value):+,} ± {round(gain.high - gain.value):,} Elo"
+def unplayed(first: str, second: str, estimate: Interval) -> ratings.MatchVerdict:
+    """The verdict on two models that have not met. ``estimate`` is the difference of their ratings."""
+    if estimate.value < 0:
+        first, second, estimate = second, first, estimate.negated
+    detail = (
+        f"The ratings estimate that {first} leads {second} by {round(estimate.value):,} Elo, "
+        "but the two models have not played each other."
+    )
+    return {"state": "unclear", "answer": ANSWERS[State.UNCONFIRMED], "detail": detail}
+
+
+def _record(played: Played) -> str:
+    tally = played.score.tally
+    record = record_text({"wins": tally.wins, "draws": tally.draws, "losses": tally.losses})
+    return f"{record}, with {tally.void} void" if tally.void else record
+
+
+def _elo(elo: Interval) -> str:
+    return elo_text(asdict(elo))

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, Tally, expected_score
+from ringraft.training.ratings.statistics import Z_95, Interval, Tally
 
 BASE: Final = 1500.0
 """The mean rating of a group of agents that no game links to an anchor."""
@@ -43,21 +43,6 @@ class Rating:
         return self.is_anchored and not self.is_provisional
 
 
-class Match(NamedTuple):
-    """An agent's games against one opponent. Repeated games count once."""
-
-    opponent: str
-    points: float
-    games: float
-    is_gate: bool
-    handicap_elo: float
-    """What it gains by having more seats than the opponent."""
-
-    def chance(self, lead_elo: float) -> float:
-        """Return the expected score with this lead over the opponent. It is never 0 or 1."""
-        return expected_score(max(-ELO_SHOWN_MAX, min(ELO_SHOWN_MAX, lead_elo + self.handicap_elo)))
-
-
 class Pairing(NamedTuple):
     """An agent's games with one opponent, as they were played. Two agents can have several pairings."""
 
@@ -66,6 +51,7 @@ class Pairing(NamedTuple):
     tally: Tally
     players: int
     """The agent had one of this many seats, and the opponent all others. It is 2 for places in a game among several."""
+    is_gate: bool = False
 
 
 class Ratings:
@@ -77,10 +63,11 @@ class Ratings:
         are_linked: Callable[[str, str], bool] = lambda one, other: False,
         variance: Callable[[str, str], float] = lambda one, other: math.inf,
         first_seen: Mapping[str, int] | None = None,
-        matches_of: Callable[[str], list[Match]] = lambda agent: [],
         void_elo: Mapping[str, float] | None = None,
         uneven_score: float | None = None,
-        pairings: Callable[[], Iterable[Pairing]] = tuple,
+        pairings: Callable[[Container[str] | None], Iterable[Pairing]] = lambda among: (),
+        milestones: Mapping[str, Mapping[str, Tally]] | None = None,
+        players: int = 2,
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link.
 
@@ -92,9 +79,11 @@ class Ratings:
         self.rows = sorted(rows, key=lambda row: (-row.elo, row.model))
         self.first_seen = first_seen or {}
         """The wall-clock time of each agent's first rated result, oldest first."""
-        self.matches_of = matches_of
         self.pairings = pairings
-        """Lists the head-to-head results that count, including those of gates."""
+        """Lists the head-to-head results that count, including those of gates: all, or those among some agents."""
+        self.milestones = milestones or {}
+        """The games of milestones, by candidate and opponent."""
+        self.players = players
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 

@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ringraft.training.ratings.elimination import Floats, Indexes
-from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Match, Rating, Ratings
+from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Rating, Ratings
 from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by, void_shift
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, between_two, is_uneven
@@ -93,10 +93,10 @@ def rate_sums(
     def variance(one: str, other: str) -> float:
         return scale.variance_between(scale.place[one], scale.place[other])
 
-    def matches_of(agent: str) -> list[Match]:
-        return contests.matches_of(scale.place[agent], agents)
-
-    return Ratings(rows, are_linked, variance, first_seen, matches_of, void_elo, uneven_score, sums.copy_pairings())
+    milestones = {candidate: dict(tallies) for candidate, tallies in sums.milestones.items()}
+    return Ratings(
+        rows, are_linked, variance, first_seen, void_elo, uneven_score, sums.copy_pairings(), milestones, sums.players
+    )
 
 
 class _Table(NamedTuple):
@@ -129,16 +129,6 @@ class _Table(NamedTuple):
 
     def rows(self, index: NDArray[np.bool_] | Indexes) -> _Table:
         return _Table._make(column[index] for column in self)
-
-    def matches_of(self, agent: int, names: Sequence[str]) -> list[Match]:
-        """Return the contests that an agent had with one other."""
-        own = self.rows((self.agents[:, :2] == agent).any(1) & ~self.copies[:, 2:].any(1))
-        matches = []
-        for agents, copies, points, _, is_gate, _ in zip(*(column.tolist() for column in own), strict=True):
-            seat = agents.index(agent)
-            handicap_elo = ELO_SCALE * math.log10(copies[seat] / copies[1 - seat])
-            matches.append(Match(names[agents[1 - seat]], points[seat], sum(points), is_gate, handicap_elo))
-        return matches
 
 
 class _Scale:

@@ -18,14 +18,13 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from ringraft.base.outcomes import ELO_SHOWN_MAX as ELO_SHOWN_MAX
 from ringraft.state.training.match_counts import Shared, sum_shared
 
 Z_95: Final = 1.959963984540054
 """The two-sided 95 % quantile of the normal distribution."""
 ELO_SCALE: Final = 400.0
 """Elo points for odds of ten to one."""
-ELO_SHOWN_MAX: Final = 1200.0
-"""Elo differences are clamped to this. No practical number of games can measure a larger one."""
 UNSEEN_COUNT: Final = 1e-3
 """The count of an outcome that has not occurred, so that every mean score is possible. Fishtest uses the same."""
 BISECTIONS: Final = 48
@@ -106,6 +105,22 @@ class Tally:
         among_all = self.draws - sum(count for _, count in shared)
         return [(1.0, self.wins), *shared, (1 / players, among_all), (0.0, self.losses)]
 
+    def dispersion(self, players: int) -> float:
+        """Return the variance of the score, as a share of what it would be without draws."""
+        if not self.draws:
+            return 1.0
+        # A virtual win and a virtual loss keep the variance of a match of draws above zero.
+        weight = self.weight
+        games = self.games * weight
+        mean = (games * self.score_among(players) + 1) / (games + 2)
+        square = (weight * sum(count * points**2 for points, count in self.outcomes(players)) + 1) / (games + 2)
+        return (square - mean**2) / (mean * (1 - mean))
+
+    @property
+    def turned(self) -> Tally:
+        """The tally from the other side, in a game of two players."""
+        return replace(self, wins=self.losses, losses=self.wins)
+
     @property
     def at_worst(self) -> Tally:
         """The tally if every void game was lost."""
@@ -160,6 +175,15 @@ class Interval:
 
     def rounded(self, digits: int) -> dict[str, float]:
         return {"value": round(self.value, digits), "low": round(self.low, digits), "high": round(self.high, digits)}
+
+    @property
+    def negated(self) -> Interval:
+        return Interval(-self.value, -self.high, -self.low)
+
+    @property
+    def is_lower_bound(self) -> bool:
+        """Whether it is the Elo of a perfect score."""
+        return self.high == ELO_SHOWN_MAX
 
 
 def wilson(tally: Tally, z: float = Z_95, players: int = 2) -> Interval:

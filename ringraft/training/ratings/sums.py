@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import combinations
 from typing import Final, NamedTuple
 
 from ringraft.state.training.match_counts import Shared, sum_shared
+from ringraft.state.training.milestones import is_of_milestone
 from ringraft.training.ratings.elo import Pairing
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
@@ -40,11 +41,14 @@ class Summed(NamedTuple):
     """Of each."""
     void: int = 0
     """Of all of them together."""
+    is_of_milestone: bool = False
 
     @classmethod
     def of(cls, result: GameResult) -> Summed:
         played = result.counts, result.points, result.distinct, result.shared, result.void
-        return cls(result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played)
+        return cls(
+            result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played, is_of_milestone(result.work_id)
+        )
 
     def tally(self, counts: tuple[int, int, int]) -> Tally:
         """Return the sum of these results, given their counts from the side of either agent."""
@@ -91,6 +95,8 @@ class ResultSums:
         """For two agents in games among several: how often the first finished ahead, level and behind."""
         self.against_itself = Tally()
         """The sum of all matches that an agent played against itself."""
+        self.milestones: dict[str, dict[str, Tally]] = {}
+        """The games of milestones, by candidate and opponent. They are in the contests too."""
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
@@ -104,6 +110,10 @@ class ResultSums:
             if one.counts is not None and len(set(one.agents)) == 1:
                 self.against_itself += one.tally(one.counts)
                 continue
+            if one.is_of_milestone and one.counts is not None and not one.is_gate:
+                candidate, opponent = one.agents
+                tallies = self.milestones.setdefault(candidate, {})
+                tallies[opponent] = tallies.get(opponent, Tally()) + one.tally(one.counts)
             if one.void:
                 self._void[self._sides(one.agents), one.is_gate] += one.void
             if one.counts is not None and not any(one.counts):
@@ -202,31 +212,29 @@ class ResultSums:
         for agents, points in self._places.items():
             yield Contest(agents, tuple(points))
 
-    def copy_pairings(self) -> Callable[[], Iterator[Pairing]]:
+    def copy_pairings(self) -> Callable[[Container[str] | None], Iterator[Pairing]]:
         """Return a function that lists the head-to-head results so far. It may run while more results are added."""
         names, keys, tallies = self._names[:], array("q", self._matches), self._tallies[:]
         shared, void, ranked, players = dict(self._shared), self._void.copy(), dict(self._ranked), self.players
 
-        def pairings() -> Iterator[Pairing]:
+        def pairings(among: Container[str] | None = None) -> Iterator[Pairing]:
             for row, key in enumerate(keys):
                 first, second = divmod(key // 2, AGENTS_MAX)
                 sides = names[first], names[second]
+                if among is not None and not (sides[0] in among and sides[1] in among):
+                    continue
                 *counts, equal_pairs = tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
                 wins, draws, losses, pairs = map(int, counts)
                 tally = Tally(wins, draws, losses, pairs, equal_pairs, shared.get(row, ()), void[sides, bool(key % 2)])
-                yield Pairing(*sides, tally, players)
+                yield Pairing(*sides, tally, players, is_gate=bool(key % 2))
             for (agent, opponent), tally in ranked.items():
-                yield Pairing(agent, opponent, tally, players=2)
+                if among is None or (agent in among and opponent in among):
+                    yield Pairing(agent, opponent, tally, players=2)
 
         return pairings
 
     def _contest(self, tally: Tally) -> tuple[float, float, float]:
         """Return the points of both sides, and the dispersion."""
-        players = self.players
         games = tally.games * tally.weight
-        score = tally.score_among(players)
-        # A virtual win and a virtual loss keep the variance of a match of draws above zero.
-        mean = (games * score + 1) / (games + 2)
-        square = (tally.weight * sum(count * points**2 for points, count in tally.outcomes(players)) + 1) / (games + 2)
-        dispersion = (square - mean**2) / (mean * (1 - mean)) if tally.draws else 1.0
-        return games * score, games * (1 - score), dispersion
+        score = tally.score_among(self.players)
+        return games * score, games * (1 - score), tally.dispersion(self.players)

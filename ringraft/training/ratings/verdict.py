@@ -1,30 +1,34 @@
-"""Answers "Is my model getting stronger?" from the ratings. Only differences that rating games measured count."""
+"""Answers "Is my model getting stronger?" from the games of a run's newest milestone (``state.training.milestones``).
+
+A run that has none is judged by the rating games that its best model has played against the same two opponents. The
+ratings supply no figure. They only tell of a plateau.
+"""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from statistics import NormalDist
-from typing import Final
+from typing import Final, NamedTuple
 
-from ringraft.training.ratings import decline, yardsticks
+from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.statistics import Z_95, Interval
+from ringraft.training.ratings.measured import Score, direct_scores
+from ringraft.training.ratings.statistics import Interval
 
-FALSE_ALARMS: Final = 0.025
-"""The share of runs without a gain that are ever called gaining, if someone looks after every generation.
-
-It is half of the promised 5 %, because a dashboard also looks while a generation's games are still coming in.
-"""
+FALSE_ALARMS: Final = 0.05
+"""The most runs without a gain that ever read "Yes", if someone looks at every milestone."""
+EARLY_LOOKS: Final = 5
+"""So many milestones share the first half of those false alarms."""
+UNPLANNED_CHANCE: Final = 0.001
+"""The chance of a false alarm at one look at other games. Nothing limits the number of such looks."""
 
 
 class State(StrEnum):
     TOO_EARLY = "too_early"
     """There are no two models to compare."""
     UNCONFIRMED = "unconfirmed"
-    """No rating games compare the best model with an older one, or the matches are uneven."""
+    """The best model has not played both earlier ones, or the matches are uneven."""
     UNCLEAR = "unclear"
     GAINING = "gaining"
     PLATEAU = "plateau"
@@ -32,99 +36,175 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
-    """``gain`` is the Elo of ``model`` over ``first``, and ``recent`` is its Elo over ``since``."""
+class Run:
+    """A run's models, as agents."""
 
+    models: Sequence[str]
+    """Oldest first, with the rejected ones and without the abandoned ones."""
+    best: str | None
+    """Without one the newest is judged: the highest rating would be partly luck."""
+    bests: Container[str] = ()
+    """Those that have been the best."""
+    first: str | None = None
+    """The model from which the gain is counted, if that is not the oldest."""
+    playing: str | None = None
+    """The model whose milestone has unfinished games."""
+    is_training: bool = False
+    """Whether more milestones will come."""
+
+
+class Played(NamedTuple):
+    opponent: str
+    score: Score
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
     state: State
     model: str | None = None
-    first: str | None = None
-    gain: Interval | None = None
-    since: str | None = None
-    recent: Interval | None = None
+    """The model that has played. Without any such games, the best one."""
+    gain: Played | None = None
+    """Its games against the first model."""
+    recent: Played | None = None
+    """Its games against the best model of a third of the run ago, which may be the first."""
     newer: int = 0
-    """The number of rated models that are newer than the best one."""
-    peak: str | None = None
-    """An older model that ``model`` seems to have fallen far below."""
-    is_contradicted: bool = False
-    """The games against old models and fixed agents do not show the gain."""
+    """The number of models that are newer than the best one."""
+    unplayed: tuple[str, ...] = ()
+    """The opponents that the best model has to play, if the verdict lacks games."""
+    is_within_luck: bool = False
+    """Both intervals are above 0, but not far enough for repeated looks."""
+    estimate: Interval | None = None
+    """The gain by the ratings, if that is clearly more than the games show."""
     uneven_score: float | None = None
     """As in ``Ratings``."""
 
 
-def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdict:
-    """Judge a line of ``models``, which are agents, oldest first and with the rejected ones.
+def earlier_best(models: Sequence[str], bests: Container[str], first: str, model: str) -> str:
+    """Return the best model of a third of the run ago. It is older than ``model``, and not older than ``first``."""
+    end = min(_two_thirds(len(models)), models.index(model))
+    return next((older for older in reversed(models[models.index(first) : end]) if older in bests), first)
 
-    Without a ``best`` one the newest is judged: the highest rating would be partly luck.
-    """
-    rated = [model for model in dict.fromkeys(models) if ratings.of(model) is not None or model == best]
-    if not any(map(ratings.of, rated)):
+
+def _two_thirds(generations: int) -> int:
+    return 2 * generations // 3
+
+
+def look_chance(number: int) -> float:
+    """Return the chance of a false alarm that a run's n-th milestone may use. All together use ``FALSE_ALARMS``."""
+    return FALSE_ALARMS * EARLY_LOOKS / ((EARLY_LOOKS + number - 1) * (EARLY_LOOKS + number))
+
+
+def milestones_of(ratings: Ratings, run: Run) -> dict[str, Mapping[str, Score]]:
+    """Return the scores of the run's finished milestones by model and opponent, oldest first."""
+    return {
+        model: {opponent: Score(tally, ratings.players) for opponent, tally in ratings.milestones[model].items()}
+        for model in run.models
+        if model in ratings.milestones and model != run.playing
+    }
+
+
+def verdict(ratings: Ratings, run: Run) -> Verdict:
+    models = run.models
+    rated = [row for row in map(ratings.of, models) if row is not None]
+    if not rated:
         return Verdict(State.TOO_EARLY)
-    at = rated.index(best) if best in rated else len(rated) - 1
-    window = decline.recent_generations(len(rated))
-    is_flat = decline.is_flat([row.elo for row in map(ratings.of, rated) if row is not None])
-    newer = len(rated) - 1 - at
+    best = run.best if run.best in models else rated[-1].model
+    newer = sum(ratings.of(model) is not None for model in models[models.index(best) + 1 :])
     if ratings.uneven_score is not None:
-        return Verdict(State.UNCONFIRMED, rated[at], newer=newer, uneven_score=ratings.uneven_score)
-    if at == 0:
-        return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, rated[0], newer=newer)
-    # A new best model has no rating games yet. Until it has, one of its recent predecessors stands in.
-    for model in reversed(rated[max(1, at - window) : at + 1]):
-        older = [one for one in rated[: rated.index(model)] if ratings.are_linked(model, one)]
-        if older:
-            break
-    else:
-        return Verdict(State.UNCONFIRMED, rated[at], newer=newer)
-    place = {one: number for number, one in enumerate(rated)}
-    end = place[model] if model != rated[at] else len(rated) - 1
-    since = next((one for one in reversed([*older, model]) if place[one] <= end - window), older[0])
-    first = older[0]
-    gain, earlier, recent = (
-        _Stretch.of(ratings, new, old, last - place[old])
-        for new, old, last in ((model, first, end), (since, first, place[since]), (model, since, end))
-    )
-    found = Verdict(_state(gain, earlier, recent, is_flat=is_flat), model, first, gain.elo, since, recent.elo, newer)
-    if found.state is not State.GAINING:
-        return found
-    if ratings.elo_of(model) < decline.peak_elo([*map(ratings.elo_of, older)]) - decline.WOBBLE_ELO:
-        return replace(found, state=State.UNCLEAR, peak=max(older, key=ratings.elo_of))
-    if yardsticks.contradict_gain(ratings, [*older, model]):
-        return replace(found, state=State.UNCLEAR, is_contradicted=True)
-    return found
+        return Verdict(State.UNCONFIRMED, best, newer=newer, uneven_score=ratings.uneven_score)
+    is_flat = decline.is_flat([row.elo for row in rated])
+    first = run.first if run.first in models[: models.index(best)] else models[0]
+    if best == first:
+        return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, best, newer=newer)
+    evidence = _Evidence(ratings, run, first, best)
+    measured = evidence.from_milestones() or evidence.from_rating_games()
+    if is_flat and measured.state is not State.LOSING:
+        measured = replace(measured, state=State.PLATEAU)
+    elif measured.state is State.GAINING and _is_outdated(models, measured, newer):
+        measured = replace(measured, state=State.UNCLEAR)
+    return replace(measured, newer=newer, estimate=_overstated_gain(ratings, measured))
 
 
-@dataclass(frozen=True, slots=True)
-class _Stretch:
-    """The gain over some generations."""
-
-    elo: Interval
-    generations: int
-
-    @classmethod
-    def of(cls, ratings: Ratings, new: str, old: str, generations: int) -> _Stretch:
-        elo = ratings.difference(new, old)
-        assert elo is not None, f"no rating games link {new} and {old}"
-        return cls(elo, generations)
-
-    @property
-    def variance(self) -> float:
-        return ((self.elo.high - self.elo.value) / Z_95) ** 2
+def _is_outdated(models: Sequence[str], measured: Verdict, newer: int) -> bool:
+    """Return whether the best model has stayed for a third of the run, or the measured one is in its older half."""
+    since_measured = len(models) - 1 - models.index(measured.model or "")
+    is_old = since_measured >= max(decline.RECENT_MIN, len(models) / 2)
+    return is_old or newer >= decline.recent_generations(len(models))
 
 
-def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch, *, is_flat: bool) -> State:
-    """``gain`` consists of ``earlier`` and ``recent``."""
-    # Every generation is another chance of a false alarm, also one whose model is rejected, because the best model
-    # then gets more games. The k-th may use 1 / (k (k + 1)) of the false alarms, which sums to 1.
-    looks = gain.generations
-    margin = -NormalDist().inv_cdf(FALSE_ALARMS / (looks * (looks + 1))) * math.sqrt(gain.variance)
-    if gain.elo.value < -margin:
-        return State.LOSING
-    if is_flat:
-        return State.PLATEAU
-    if gain.elo.value <= margin:
-        return State.UNCLEAR
-    # Compare the recent gain with what the earlier pace would have given.
-    ratio = recent.generations / max(earlier.generations, 1)
-    expected = ratio * earlier.elo.value
-    if recent.elo.low > 0 or recent.elo.value > expected / 2:
-        return State.GAINING
-    return State.UNCLEAR
+def _overstated_gain(ratings: Ratings, measured: Verdict) -> Interval | None:
+    if measured.model is None or measured.gain is None:
+        return None
+    estimate = ratings.difference(measured.model, measured.gain.opponent)
+    elo = measured.gain.score.elo
+    return estimate if estimate is not None and not elo.is_lower_bound and estimate.low > elo.high else None
+
+
+class _Evidence:
+    """Finds the games that a verdict rests on. They are those of the best model, or else of an older one."""
+
+    def __init__(self, ratings: Ratings, run: Run, first: str, best: str) -> None:
+        self._ratings = ratings
+        self._run = run
+        self._first = first
+        self._best = best
+        self._places = {model: place for place, model in enumerate(run.models)}
+        self._contenders = run.models[self._places[first] + 1 : self._places[best] + 1]
+
+    def from_milestones(self) -> Verdict | None:
+        """Return None unless a milestone has games against both earlier models."""
+        milestones = milestones_of(self._ratings, self._run)
+        contenders = set(self._contenders)
+        for number, (model, scores) in reversed(list(enumerate(milestones.items(), 1))):
+            earlier = self._against_earlier(model, scores) if model in contenders else []
+            if (recent := self._recent(model, earlier)) is not None:
+                return self._judge(model, earlier[0], recent, look_chance(number))
+        return None
+
+    def from_rating_games(self) -> Verdict:
+        """An older model's games are shown, but confirm nothing. In training, only a milestone gives a "Yes"."""
+        run = self._run
+        scores_by_model = direct_scores(self._ratings, self._places)
+        opponents = (self._first, earlier_best(run.models, run.bests, self._first, self._best))
+        played = scores_by_model.get(self._best, {})
+        unplayed = tuple(opponent for opponent in dict.fromkeys(opponents) if opponent not in played)
+        for model in reversed(self._contenders):
+            earlier = self._against_earlier(model, scores_by_model.get(model, {}))
+            if earlier and self._places[earlier[0].opponent] <= self._places[self._first]:
+                gain = max(earlier, key=self._weight_as_first)
+                judged = self._judge(model, gain, self._recent(model, earlier), UNPLANNED_CHANCE)
+                if model != self._best or (run.is_training and judged.state is not State.LOSING):
+                    judged = replace(judged, state=State.UNCONFIRMED)
+                return replace(judged, unplayed=unplayed)
+        return Verdict(State.UNCONFIRMED, self._best, unplayed=unplayed)
+
+    def _weight_as_first(self, played: Played) -> int:
+        """A model from before the first one can stand for it, as in the final match of an old release."""
+        return played.score.tally.games if self._places[played.opponent] <= self._places[self._first] else 0
+
+    def _against_earlier(self, model: str, scores: Mapping[str, Score]) -> list[Played]:
+        """Return a model's games against the models of the run's older two thirds, oldest first."""
+        end = min(self._places[model], max(_two_thirds(len(self._places)), self._places[self._first] + 1))
+        opponents = (opponent for opponent in scores if self._places.get(opponent, end) < end)
+        played = (Played(opponent, scores[opponent]) for opponent in sorted(opponents, key=self._places.__getitem__))
+        return [games for games in played if games.score.tally.games]
+
+    def _recent(self, model: str, earlier: Sequence[Played]) -> Played | None:
+        """The run has grown since the model was trained, so its opponent may be newer than it had to be then."""
+        if not earlier:
+            return None
+        until_model = self._run.models[: self._places[model] + 1]
+        oldest = earlier_best(until_model, self._run.bests, self._first, model)
+        return earlier[-1] if self._places[earlier[-1].opponent] >= self._places[oldest] else None
+
+    def _judge(self, model: str, gain: Played, recent: Played | None, chance: float) -> Verdict:
+        state = State.UNCLEAR
+        if gain.score.is_clear_loss(chance):
+            state = State.LOSING
+        elif recent is None:
+            state = State.UNCONFIRMED
+        elif gain.score.is_clear_win(chance) and recent.score.is_clear_win(chance):
+            state = State.GAINING
+        elif gain.score.elo.low > 0 and recent.score.elo.low > 0:
+            return Verdict(state, model, gain, recent, is_within_luck=True)
+        return Verdict(state, model, gain, recent)

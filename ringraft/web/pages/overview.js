@@ -115,7 +115,7 @@ function answerCard({ id, question, verdict, beside, content, more, target }) {
   return card(
     question,
     { id, class: "answer", aside: badge(verdict.answer, verdict.color) },
-    h("div.headline", h("strong", verdict.headline, verdict.margin && muted(` ± ${count(verdict.margin)}`)), beside),
+    h("div.headline", h("strong", verdict.headline, verdict.range && muted(verdict.range)), beside),
     h("p.detail", verdict.detail),
     h("div.content", content),
     moreLink(more, target),

@@ -12,6 +12,7 @@ import {
   cost,
   count,
   duration,
+  eloParts,
   evenWins,
   gameName,
   NONE,
@@ -19,7 +20,6 @@ import {
   percent,
   record,
   shortHash,
-  signed,
   traffic,
   words,
 } from "../format.js";
@@ -150,8 +150,11 @@ function loopButton({ id, state }) {
   return actionButton({ role: "submitter", verb, title: `${verb} ${id}`, path, body: { id }, text, done });
 }
 
-const interval = (elo) =>
-  elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
+function interval(elo) {
+  if (!elo) return muted(NONE);
+  const [value, range] = eloParts(elo);
+  return [h("b", value), muted(range)];
+}
 const EVEN = "50% is even";
 const score = (share) => percent(Number.isFinite(share) ? 100 * share : null);
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;

@@ -28,6 +28,7 @@ import {
 import { allRunsCard, variantOf } from "../runs.js";
 import {
   ageNotice,
+  agentsChart,
   ancestry,
   bestModel,
   eloChart,
@@ -161,11 +162,12 @@ export function view(loaded, { path, params }) {
     compared && h("h2", "The run without a name"),
     summary(progress, trainerPlays, spanOf(params)),
     card(
-      "Elo by generation",
+      "Estimated Elo by generation",
       { id: "elo", aside: h("small", `95% intervals${search}. Click a point to see its games.`) },
       models.length > 0 && verdictLine(verdict),
       eloChart(progress, { size: "tall", withBaselines: true, marks }) ?? empty(verdict.headline, verdict.detail),
     ),
+    agentsCard(progress),
     matrixCard(loaded.matrix, params),
     stats.length > 0 && h("div.grid.auto", stats),
     h(
@@ -195,6 +197,12 @@ export function view(loaded, { path, params }) {
     progress.baselines.length > 1 && baselinesCard(progress.baselines),
     runs,
   ];
+}
+
+function agentsCard(progress) {
+  const plot = agentsChart(progress);
+  const exported = h("code", `ringraft elo milestones ${progress.config} -o csv`);
+  return plot && card("Score against fixed agents", { id: "agents", aside: h("small", "Export: ", exported) }, plot);
 }
 
 function runPicker(configs, value) {

@@ -96,6 +96,7 @@ async def test_the_message_of_a_match_has_its_score_and_that_of_a_loop_its_verdi
         assert score == Naming("deep", "generation 2", "wide", "generation 1", "won 10", "drew 0", "lost 30")
         assert verdict.startswith("wide is stronger. It leads deep by 191 Elo")
         loop = await ok(api.post("/loop/start", HEX | {"name": "deep", "endless": True}))
+        await ok(api.post("/loop/cancel", {"id": loop["id"]}))
         [verdict] = await outcome_of(node, NoticeRecord(2, 0, "loop_finished", "", "", f"plan/loop/{loop['id']}"))
         assert verdict.startswith("Getting stronger? Yes, +3")
 
@@ -135,6 +136,9 @@ async def test_a_small_lead_is_not_clear(api):
         await generation(api, name, model)
         await games(api, model, "random", wins, 40 - wins)
     verdict = (await compared(api))[0]["verdict"]
+    assert (verdict["state"], verdict["answer"]) == ("unclear", "Not confirmed"), "they have not met"
+    await games(api, B, A, 18, 22)
+    verdict = (await compared(api))[0]["verdict"]
     assert (verdict["state"], verdict["top"]) == ("unclear", "deep") and "deep over wide" in verdict["detail"]
 
 
@@ -167,6 +171,7 @@ async def test_params_that_reach_the_matches_are_named(api, tmp_path, match, oth
         await ok(api.post("/models", {"config": f"mine_2p:{name}", "model": model}))
         result = {"board_type": "mine", "candidate": model, "opponent": "random", "wins": wins, "losses": 100 - wins}
         await ok(api.post("/elo/result", result))
+    await ok(api.post("/elo/result", result | {"opponent": A}))
     await archive(api.node)
     found = await ok(api.get("/training/experiments?config=mine"))
     verdict, is_comparable = found["verdict"], state == "clear"

@@ -42,7 +42,7 @@ async def test_two_generations_have_a_difference_only_if_games_link_them(api, tm
     found = await ok(api.get("/training/difference?first=hex5@2&second=hex5@3"))
     second, third = found["generations"]
     assert found["difference"]["value"] == pytest.approx(third["elo"] - second["elo"], abs=0.02)
-    assert found["difference"]["high"] < 0 and found["answer"] == "hex5@2 is stronger"
+    assert found["difference"]["high"] < 0 and found["answer"] == "Not confirmed", "they have not met"
     for game in ("hex5", "hex8"):
         await ok(api.post("/models", {"config": game, "model": experiments.D}))
     assert (await ok(api.get("/training/difference?first=hex5@2&second=hex5@4")))["difference"] is None

@@ -69,7 +69,7 @@ async def test_a_gain_is_confirmed_by_rating_games_and_not_by_gate_games(api, mo
     found = await ok(api.get("/training/progress?config=hex5_2p"))
     assert [one["is_provisional"] for one in found["models"] if one["elo"]] == [False, True, True]
     assert (found["verdict"]["state"], found["verdict"]["gain"]) == ("unconfirmed", None)
-    assert "The gain of generation 3 is not yet confirmed" in found["verdict"]["detail"]
+    assert "ringraft elo match hex5_2p@3 hex5_2p@1" in found["verdict"]["detail"]
     history = (await ok(api.get("/elo/history")))["items"]
     assert sorted(row["work_id"] for row in history if row["is_gate"]) == ["loop-1.g1.judge.0", "loop-1.g2.judge.0"]
 

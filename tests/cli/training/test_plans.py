@@ -124,12 +124,12 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
     assert "ringraft elo progress mine_2p:a" in run_at(node.address, *START, "--wait")[2]
-    verdict = {"answer": "Yes", "gain": elo | {"value": 199}, "detail": "Why."}
+    verdict = {"answer": "Yes", "generation": 2, "gain": elo | {"value": 199}, "detail": "Why."}
     node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
     assert node.requests[-1][2]["config"] == "mine_2p:a"
     for text in (closing, status):
-        assert "Yes, +199 Elo (+100 to +240). Why." in text and "171" not in text
+        assert "Yes, +199 Elo (+100 to +240) at generation 2. Why." in text and "171" not in text
         assert "won 145, drew 2 and lost 53" in text and text.count("same as the best") == 1
     assert "3 models: 1 promoted, 1 rejected, 1 same as the best." in closing
     assert "Run time of its items, uploads included: self-play 14" in closing and "slot" not in closing
@@ -272,12 +272,12 @@ def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
 
 
 def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
-    verdict = {"answer": "Yes", "gain": {"value": 149, "low": 80, "high": 218}, "detail": "Why."}
+    verdict = {"answer": "Yes", "generation": 2, "gain": {"value": 149, "low": 80, "high": 218}, "detail": "Why."}
     ruined.answers["GET", "/loop/status"][1]["error"] = None
     ruined.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     ruined.answers["GET", "/games/mine"] = (200, {"name": "mine", "boards": {}, "variants": ["mine_2p", "mine_3p"]})
     lines = lines_of(run_at(ruined.address, "loop", "start", "mine", "--all-variants", "--wait")[1])
-    assert lines[1:] == [f"l mine_{players}p done Yes, +149 Elo (+80 to +218) -" for players in (2, 3)]
+    assert lines[1:] == [f"l mine_{players}p done Yes, +149 Elo (+80 to +218) at generation 2 -" for players in (2, 3)]
 
 
 def test_csv_has_a_gates_interval_as_three_numbers(ruined, run_at):

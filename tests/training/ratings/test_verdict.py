@@ -1,59 +1,114 @@
-"""The verdict on runs whose true gain is known."""
+"""The verdict on given games. ``tests/bench/test_verdicts.py`` has whole runs whose true gain is known."""
 
-import random
-from collections import Counter
+from dataclasses import replace
 
 import pytest
 
+from ringraft.base.outcomes import verdict_text
+from ringraft.training.ratings import verdict as rule
+from ringraft.training.ratings.answers import view
 from ringraft.training.ratings.fit import rate
-from ringraft.training.ratings.verdict import State, verdict
-from tests.breadth import by_tier
-from tests.training.ratings.simulated import chain, gated_run, match
-
-RUNS = by_tier(30, long=400)
-
-
-def models(count):
-    return [f"g{number}" for number in range(count)]
+from ringraft.training.ratings.measured import Score, measured_lead
+from ringraft.training.ratings.statistics import Tally
+from ringraft.training.ratings.verdict import Run, State, verdict
+from tests.training.ratings.simulated import chain, match
 
 
-def final_states(gains, games=16):
-    runs = (gated_run(random.Random(seed), gains, games=games) for seed in range(RUNS))
-    return Counter(verdict(rate(known), models(len(bests)), bests[-1]).state for known, _, bests in runs)
+def run_of(count, best=None, **fields):
+    """Generation N is ``g{N-1}``. Every model up to the best has been the best."""
+    models = [f"g{number}" for number in range(count)]
+    best = best or models[-1]
+    return Run(models, best, models[: models.index(best) + 1], **fields)
 
 
-def test_a_coin_toss_gets_no_yes_even_if_someone_looks_after_every_match():
-    fooled = 0
-    for seed in range(RUNS):
-        known, _, bests = gated_run(random.Random(seed), [0] * by_tier(10, long=40))
-        for count, result in enumerate(known, 1):
-            if not result.is_gate:
-                newest = int(result.agents[0][1:])
-                if verdict(rate(known[:count]), models(newest + 1), bests[newest]).state is State.GAINING:
-                    fooled += 1
-                    break
-    assert fooled <= 0.05 * RUNS
+def milestone(candidate, opponent, wins, losses, **more):
+    result = match(candidate, opponent, wins, losses, **more)
+    return replace(result, work_id=f"loop-1.g9.milestone.rating.0.{result.at_wall_ms}")
 
 
-def test_a_steady_gain_is_seen_within_twenty_generations():
-    assert final_states([30] * 19, games=40)[State.GAINING] >= 0.85 * RUNS
+def shown(results, run):
+    numbers = {model: number for number, model in enumerate(run.models, 1)}
+    return view(verdict(rate(results), run), numbers, run, "hex8_2p")
 
 
-@pytest.mark.parametrize("gains", [[30] * 30 + [0] * 90, [0] * 120], ids=["stops", "never"])
-def test_a_plateau_is_seen(gains):
-    assert final_states(gains)[State.PLATEAU] >= 0.8 * RUNS
+def ninth(first, recent, **more):
+    return [milestone("g8", "g0", *first, **more), milestone("g8", "g5", *recent, **more)]
 
 
-def test_gate_games_alone_confirm_nothing():
-    gates = [match(f"g{number}", f"g{number - 1}", 35, 5, gate=True) for number in range(1, 10)]
-    found = verdict(rate([match("g0", "random", 30, 10), *gates]), models(10), "g9")
-    assert (found.state, found.gain) == (State.UNCONFIRMED, None)
+@pytest.mark.parametrize(
+    ("first", "recent", "state"),
+    [
+        ((50, 10), (80, 40), State.GAINING),
+        ((50, 10), (62, 58), State.UNCLEAR),
+        ((50, 10), (30, 90), State.UNCLEAR),
+        ((32, 28), (80, 40), State.UNCLEAR),
+        ((10, 50), (80, 40), State.LOSING),
+        ((5, 0), (6, 0), State.UNCLEAR),
+    ],
+)
+def test_yes_needs_a_clear_win_against_both_earlier_models(first, recent, state):
+    assert verdict(rate([*chain(9, 30, 10), *ninth(first, recent)]), run_of(9)).state is state
 
 
-def test_the_previous_best_stands_in_until_the_new_one_has_rating_games():
-    found = verdict(rate([*chain(5, 30, 10), match("g5", "g4", 40, 0, gate=True)]), models(6), "g5")
-    assert (found.state, found.model, found.first) == (State.GAINING, "g4", "g0")
-    assert found.gain.value == pytest.approx(4 * 185.25, abs=0.05)
+def test_the_gain_is_that_of_the_milestone_alone_and_an_inflated_curve_is_named():
+    others = [*chain(9, 3000, 1000), match("g8", "g0", 40, 0), match("g8", "g5", 40, 0, gate=True)]
+    answer = shown([*others, *ninth((45, 15), (60, 60))], run_of(9))
+    assert (answer["gain"]["value"], answer["recent_gain"]["value"]) == (pytest.approx(190.85), 0)
+    assert (answer["generation"], answer["first_generation"], answer["since_generation"]) == (9, 1, 6)
+    assert "clearly too high" in answer["detail"]
+
+
+def test_a_perfect_score_is_a_lower_bound_and_both_scores_are_given():
+    answer = shown([*chain(9, 39, 1), *ninth((200, 0), (61, 59))], run_of(9))
+    assert verdict_text(answer).startswith("Not clear, at least +687 Elo at generation 9.")
+    assert answer["gain"]["value"] == answer["gain"]["low"] and "won 61, drew 0 and lost 59" in answer["detail"]
+    assert "too high" not in answer["detail"]
+
+
+def test_each_later_milestone_needs_a_clearer_win():
+    assert sum(map(rule.look_chance, range(1, 10_000))) < rule.FALSE_ALARMS
+    narrow = [milestone("g29", "g0", 60, 0), milestone("g29", "g19", 75, 45)]
+    earlier = [milestone(f"g{number}", "g0", 60, 0) for number in range(3, 15)]
+    assert shown(narrow, run_of(30))["answer"] == "Yes"
+    answer = shown([*earlier, *narrow], run_of(30))
+    assert answer["answer"] == "Not clear" and "luck" in answer["detail"]
+
+
+def test_the_last_milestone_stands_under_its_own_generation_while_the_next_is_played():
+    results = [*ninth((50, 10), (80, 40)), milestone("g13", "g0", 2, 0), milestone("g13", "g8", 1, 1)]
+    answer = shown(results, run_of(14, playing="g13", is_training=True))
+    assert (answer["answer"], answer["generation"]) == ("Yes", 9) and "14 is playing" in answer["detail"]
+    assert shown(results, run_of(14))["generation"] == 14
+
+
+def test_a_milestone_without_its_recent_games_gives_no_yes():
+    answer = shown([milestone("g8", "g0", 200, 0)], run_of(9))
+    assert (answer["answer"], answer["first_generation"]) == ("Not confirmed", 1)
+    assert "ringraft elo match hex8_2p@9 hex8_2p@6" in answer["detail"]
+
+
+def test_a_milestone_of_a_newer_model_than_the_best_does_not_count():
+    results = [milestone("g3", "g0", 30, 30), milestone("g3", "g1", 60, 60), *ninth((50, 10), (80, 40))]
+    assert shown(results, run_of(9, "g4"))["generation"] == 4
+
+
+@pytest.mark.parametrize(
+    ("count", "best", "state"), [(12, "g8", "gaining"), (19, "g8", "unclear"), (19, None, "unclear")]
+)
+def test_an_old_win_is_no_yes(count, best, state):
+    assert shown([*chain(count, 30, 10), *ninth((50, 10), (80, 40))], run_of(count, best))["state"] == state
+
+
+def test_a_run_without_milestones_is_judged_by_the_same_two_opponents():
+    steps, direct = chain(9, 30, 10), [match("g0", "g8", 10, 50), match("g8", "g5", 90, 30)]
+    assert shown([*steps, *direct], run_of(9))["state"] == "gaining"
+    assert shown([*steps, *direct], run_of(9, is_training=True))["state"] == "unconfirmed"
+
+
+def test_steps_and_gate_games_confirm_nothing():
+    gates = [match("g8", opponent, 60, 0, gate=True) for opponent in ("g0", "g5")]
+    answer = shown([*chain(9, 300, 100), *gates], run_of(9))
+    assert (answer["state"], answer["generation"]) == ("unconfirmed", 2)
 
 
 @pytest.mark.parametrize(
@@ -61,16 +116,32 @@ def test_the_previous_best_stands_in_until_the_new_one_has_rating_games():
     [
         ([], 1, "g0", State.TOO_EARLY),
         (chain(1, 0, 0), 2, "g0", State.TOO_EARLY),
-        (chain(2, 30, 10), 2, "g1", State.GAINING),
-        (chain(2, 30, 10), 2, None, State.GAINING),
+        (chain(2, 32, 8), 2, "g1", State.GAINING),
         (chain(2, 22, 18), 2, "g1", State.UNCLEAR),
-        (chain(2, 10, 30), 2, "g1", State.LOSING),
-        (chain(20, 20, 20), 20, "g19", State.UNCLEAR),
+        (chain(2, 8, 32), 2, "g1", State.LOSING),
         (chain(11, 20, 20), 11, "g0", State.TOO_EARLY),
         (chain(30, 20, 20), 30, "g0", State.PLATEAU),
-        (chain(200, 24, 16), 200, "g199", State.GAINING),
-        (chain(30, 30, 10), 30, "g19", State.UNCLEAR),
+        (chain(30, 20, 20), 30, "g29", State.PLATEAU),
     ],
 )
 def test_clear_cases(known, count, best, state):
-    assert verdict(rate(known), models(count), best).state is state
+    assert verdict(rate(known), run_of(count, best)).state is state
+
+
+@pytest.mark.parametrize("players", range(2, 9))
+def test_an_even_score_depends_on_the_players(players):
+    even, better = (Score(Tally(wins, 0, 100 * players - wins), players) for wins in (100, 150))
+    assert even.elo.value == pytest.approx(0, abs=0.01) and not (even.is_clear_win(0.01) or even.is_clear_loss(0.01))
+    assert better.is_clear_win(0.01) and Score(Tally(50, 0, 100 * players - 50), players).is_clear_loss(0.01)
+
+
+def test_draws_hide_no_win_but_void_and_repeated_games_do():
+    assert Score(Tally(14, 105, 1), 2).is_clear_win(0.01)
+    assert not Score(Tally(40, 0, 0, void=30), 2).is_clear_win(0.01)
+    assert not Score(Tally.of(100, 0, 0, distinct=2), 2).is_clear_win(0.01)
+
+
+def test_two_agents_are_compared_by_their_own_games_from_either_side():
+    ratings = rate([*chain(3, 30, 10), match("g2", "g0", 40, 0, gate=True)])
+    assert measured_lead(ratings, "g2", "g0") is None
+    assert measured_lead(ratings, "g0", "g1").value == pytest.approx(-190.85)

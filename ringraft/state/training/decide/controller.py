@@ -19,6 +19,8 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.generation import Ledger, with_promoted
 from ringraft.state.training.decide.loop import LoopChanges
 from ringraft.state.training.decide.promotion import promoted
+from ringraft.state.training.generations import ancestry_of
+from ringraft.state.training.milestones import with_milestone
 from ringraft.state.training.records import FAILED, TrainingTables
 
 OUTDATED = Rejected("conflict", "the run has changed since this was decided")
@@ -53,6 +55,9 @@ def take_step(tables: TrainingTables, op: ops.TakeStep, at: EntryContext) -> Dec
     if promotion is not None:
         records = {**promotion.records, **with_promoted(tables, key, promotion, at)}
         events += promotion.events
+    ancestry = records.get(("ancestry", key)) or ancestry_of(tables, key)
+    if (with_added := with_milestone(tables, ancestry, op.spawn)) is not None:
+        records["ancestry", key] = with_added
     if loop is not None and op.failed_tries is not None:
         records["loop", loop.loop_id] = replace(loop, failed_tries=op.failed_tries)
     return Decision(Done({}), items, events + added.events, records=records, added=len(added.items))

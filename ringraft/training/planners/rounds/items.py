@@ -70,10 +70,21 @@ class Items:
         items = make_checks(self.loop.judge, f"g{self._number}.judge.check", candidate, best)
         return _with_origin(items, self._number, Purpose.GATE)
 
-    def make_rating_games(self, best: str, other_games: int) -> list[Item]:
+    def make_rating_games(self, best: str, other_games: int, *, has_milestones: bool) -> list[Item]:
+        """Return the rating games, and the milestone if one is due."""
+        judge, prefix, seed = self.loop.judge, f"g{self._number}.", self.loop.seed
         earlier, turn = self.progress.earlier or (), self.progress.generation
-        items = self.loop.judge.rating_matches(f"g{self._number}.", best, earlier, other_games, turn, self.loop.seed)
-        return _with_origin(items, self._number, Purpose.RATING)
+        milestone = judge.milestone_matches(prefix, best, other_games, seed) if has_milestones else []
+        items = judge.rating_matches(prefix, best, earlier, other_games, turn, seed, milestone)
+        return _with_origin(items + milestone, self._number, Purpose.RATING)
+
+    def make_last_milestone(self, best: str) -> list[Item]:
+        """The final match stands in for the games against the loop's first model."""
+        judge, settings = self.loop.judge, self.loop.settings
+        prefix, games = f"{self._repeated('end')}.", settings.num_games + judge.gate.games
+        items = judge.milestone_matches(prefix, best, games, self.loop.seed, settings.final_games)
+        others = [item for item in items if item["config"]["opponent"] != self.progress.first]
+        return _with_origin(others, self.progress.last_number, Purpose.RATING)
 
     def make_control_match(self, model: str, other_games: int) -> list[Item]:
         generation = self.progress.generation + 1

@@ -427,7 +427,11 @@ class LoopStep:
                 progress.earlier = [] if progress.first in (progress.best, candidate) else [(0, progress.first)]
             if passed:
                 progress.earlier = list(with_replaced(progress.earlier, progress.best))
-            self._rating_games = self._items.make_rating_games(candidate if passed else progress.best, games)
+            # A milestone measures the run's best model. That of the last generation is among the last matches.
+            is_last = progress.generation + 1 >= self._settings.generations
+            has_milestones = self._standing.best == progress.best and not is_last
+            best = candidate if passed else progress.best
+            self._rating_games = self._items.make_rating_games(best, games, has_milestones=has_milestones)
         if passed:
             if self._standing.best in (None, progress.best):
                 self._promotion = self._standing.promotion(candidate)
@@ -442,6 +446,8 @@ class LoopStep:
 
     def _add_last_matches(self) -> Step:
         progress = self._progress
+        if progress.best and (self._promotion or progress.best == self._standing.best):
+            self._rating_games += self._items.make_last_milestone(progress.best)
         if progress.best and progress.first and progress.best != progress.first:
             return self._wait_for(self._items.make_final_match(progress.best, progress.first), AFTER_LAST_MATCHES)
         if self._rating_games:
@@ -475,6 +481,8 @@ class LoopStep:
         if self._standing.best is None:
             return Step(report | self._standing.promotion(best))
         fields = self._loop.gauntlet_fields | {"gate": not self._loop.judge.gate.is_open, "candidate": best}
+        if self._standing.milestones is not None:
+            fields["final_games"] = self._settings.final_games
         challenge = plan_item(f"{self._progress.loop}.promote", self._progress.loop, fields)
         return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 

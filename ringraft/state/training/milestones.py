@@ -1,0 +1,60 @@
+"""A *milestone* is a set of fresh games in which a run's best model plays two earlier ones and the fixed agents.
+
+Ratings add up small steps, which overstates the gain wherever Elo does not hold. A milestone measures it directly.
+
+- ``training/planners/milestones.py`` decides when one is due, and who plays how many games.
+- This module records the run's last one, from the items that a step adds.
+- ``training/ratings/sums.py`` sums their results, and ``training/ratings/verdict.py`` answers from them.
+
+A result outlives its item and has no origin, so its id says that it belongs to a milestone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from typing import Final
+
+from ringraft.state.model import NewItem
+from ringraft.state.payloads import sha256_of, unpacked_map
+from ringraft.state.training import generations
+from ringraft.state.training.records import AncestryRecord, LastMilestone, TrainingTables
+from ringraft.state.training.results import RATING_PART
+
+MILESTONES_SINCE: Final = 11
+MILESTONE_PART: Final = f"milestone.{RATING_PART}"
+"""As in ``loop-3f9c.g6.milestone.rating.1.0``. Earlier releases take such items for rating games."""
+ID_PATTERNS: Final = (f"*.{MILESTONE_PART}.*", "loop*.final.*")
+"""The ids of a milestone's items, for ``fnmatch`` and SQLite's GLOB. A loop's final match is a part of its last one."""
+
+
+def is_of_milestone(work_id: str) -> bool:
+    return any(fnmatchcase(work_id.lower(), pattern) for pattern in ID_PATTERNS)
+
+
+def last_of(tables: TrainingTables, key: str) -> LastMilestone | None:
+    """Return the run's last milestone, unless a rollback has gone back behind it."""
+    last = generations.ancestry_of(tables, key).milestone
+    return None if last is None or generations.is_abandoned(tables, key, last.generation) else last
+
+
+def playing_model(tables: TrainingTables, key: str) -> bytes | None:
+    """Return the model whose milestone has unfinished games."""
+    last = generations.ancestry_of(tables, key).milestone
+    if last is None:
+        return None
+    items = map(tables.item, last.work_ids)
+    return last.model if any(item is not None and item.end is None for item in items) else None
+
+
+def with_milestone(tables: TrainingTables, ancestry: AncestryRecord, added: Sequence[NewItem]) -> AncestryRecord | None:
+    """Return the run's record with the milestone that a step has added. None if it has added none."""
+    matches = [new for new in added if f".{MILESTONE_PART}." in (new.work_id or "")]
+    if not matches or tables.version < MILESTONES_SINCE or ancestry.key not in tables.ancestries:
+        return None
+    model = sha256_of(unpacked_map(matches[0].config).get("candidate"))
+    if model is None:
+        return None
+    work_ids = tuple(new.work_id for new in added if new.work_id and is_of_milestone(new.work_id))
+    return replace(ancestry, milestone=LastMilestone(generations.head(tables, ancestry.key), model, work_ids))

@@ -1,0 +1,107 @@
+"""Milestones in loops and campaigns on an in-process node, whose every candidate wins."""
+
+import pytest
+
+from ringraft.state.training.milestones import MILESTONE_PART
+from ringraft.training.planners.milestones import GAMES_MAX, Schedule
+from tests.api.finishing import archive
+from tests.api.training import test_rollback
+from tests.api.training.test_rollback import KEY, KINDS, TOY
+
+run = test_rollback.run
+SIZES = {"num_games": 40, "games_per_item": 40, "judge_games": 2, "rating_share": 0}
+
+
+def pairs_played(run, key=KEY):
+    """Return (generation, the opponent's generation or name) of each milestone match so far."""
+    numbers = {record.model.hex(): record.number for record in run.tables.generations.values() if record.key == key}
+    configs = (item["config"] for item in run.seen if MILESTONE_PART in item["work_id"])
+    own = (config for config in configs if config["candidate"] in numbers)
+    return {(numbers[config["candidate"]], numbers.get(config["opponent"], config["opponent"])) for config in own}
+
+
+async def progress(run, key=KEY):
+    await archive(run.api.node)
+    return await run.get("/training/progress", params={"config": key})
+
+
+async def to_the_end(run):
+    await run.until(lambda item: False)
+    await archive(run.api.node)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_the_best_model_plays_a_milestone_each_time_the_run_has_grown_by_half(run, kind):
+    await run.start(kind)
+    await run.until_after(7, "evaluation")
+    assert pairs_played(run) == {(4, 2), (4, 1), (4, "random"), (6, 4), (6, 1), (6, "random")}
+    shown = await progress(run)
+    rows = [(row["generation"], row["agent"] or row["opponent_generation"]) for row in shown["milestones"]]
+    assert rows == [(4, 1), (4, 2), (4, "random"), (6, 1), (6, 4), (6, "random")]
+
+
+async def test_a_short_loop_without_rating_games_is_measured_at_its_end_and_its_final_match_counts(run):
+    await run.post("/loop/start", **TOY, **SIZES, generations=3, final_games=200)
+    await to_the_end(run)
+    assert pairs_played(run) == {(3, 2), (3, "random")}
+    verdict = (await progress(run))["verdict"]
+    assert (verdict["answer"], round(verdict["gain"]["value"])) == ("Yes", 687) and "won 200" in verdict["detail"]
+
+
+async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
+    await run.post("/loop/start", **TOY, **SIZES, endless=True)
+    last = await run.until(lambda item: f"{MILESTONE_PART}.2" in item["work_id"])
+    shown = await progress(run)
+    assert (shown["verdict"]["state"], shown["milestones"]) == ("unconfirmed", [])
+    await run.post("/work/complete", **await run.report(last))
+    assert (await progress(run))["verdict"]["state"] == "gaining"
+
+
+async def test_a_rollback_drops_the_later_milestones_and_makes_one_due(run):
+    await run.post("/loop/start", **TOY, **SIZES, endless=True)
+    await run.until_after(7, "evaluation")
+    await run.post(f"/models/{KEY}/rollback", to=5)
+    assert (await progress(run))["verdict"]["generation"] == 4
+    await run.until_after(9, "evaluation")
+    assert {(8, 4), (8, 1)} <= pairs_played(run) and (await progress(run))["verdict"]["generation"] == 8
+
+
+async def test_a_second_loop_is_measured_against_the_first_model_of_the_run(run):
+    for generations in (5, 1):
+        await run.post("/loop/start", **TOY, **SIZES, generations=generations, final_games=20)
+        await to_the_end(run)
+    verdict = (await progress(run))["verdict"]
+    assert [verdict[name] for name in ("generation", "first_generation", "since_generation")] == [6, 1, 4]
+
+
+@pytest.mark.parametrize("origin", [{"from": f"{KEY}@3"}, {"games_from": "-"}], ids=["fork", "games_from"])
+async def test_another_run_counts_from_its_own_first_model(run, origin):
+    for fields in ({}, {"name": "b", **origin}):
+        await run.post("/loop/start", **TOY, **SIZES, generations=3, final_games=20, **fields)
+        await to_the_end(run)
+    shown = await progress(run, f"{KEY}:b")
+    first, *_, last = (model["generation"] for model in shown["models"])
+    assert [shown["verdict"][name] for name in ("answer", "generation", "first_generation")] == ["Yes", last, first]
+
+
+async def test_two_generations_are_compared_by_a_match_between_them(run):
+    await run.post("/loop/start", **TOY, **SIZES, generations=5, final_games=20)
+    await to_the_end(run)
+    names = {"first": f"{KEY}@2", "second": f"{KEY}@5"}
+    before = await run.get("/training/difference", params=names)
+    assert before["measured"] is None and f"elo match {KEY}@5 {KEY}@2" in before["detail"]
+    await run.post("/training/match", config=KEY, names=["-", "-"], generations=[5, 2])
+    await to_the_end(run)
+    assert (await run.get("/training/difference", params=names))["answer"] == f"{KEY}@5 is stronger"
+    for generations, status in (([5, 5], 409), ([5, 99], 404)):
+        body = {"config": KEY, "names": ["-", "-"], "generations": generations}
+        assert (await run.api.post("/training/match", body))[0] == status
+
+
+def test_every_fixed_agent_plays_and_a_model_is_measured_once():
+    models = [f"g{number}" for number in range(1, 301)]
+    schedule = Schedule.of(models, set(models[:290]), "g1", "g290", (200, "g200"))
+    agents = [f"bot{number}" for number in range(6)]
+    assert schedule.share_games(240, agents, is_new_best=False) == {"g200": 120, "g1": 60, **dict.fromkeys(agents, 20)}
+    assert (schedule.count_games(240, 20), schedule.count_games(25_000, 20)) == (960, GAMES_MAX)
+    assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)
