@@ -44,6 +44,10 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     loop = loops.loop_of(tables, step)
     if loop is None:
         return standing
+    if standing.milestones is not None:
+        settings = settings_of(loop)
+        schedule = replace(standing.milestones, usual_games=settings.num_games + settings.judge_games)
+        standing = replace(standing, milestones=schedule)
     return replace(
         with_strength(standing, tables, loop),
         has_gate=standing.has_gate and not league.is_exploiter(tables, loop),

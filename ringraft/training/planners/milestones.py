@@ -18,6 +18,8 @@ FIRST_GENERATIONS: Final = WARM_UP_GENERATIONS + 1
 GROWTH: Final = 1.5
 GAMES_SHARE: Final = 0.04
 """A milestone has this share of the games since the last one, and at least as many as one generation."""
+GENERATIONS_MAX: Final = 4
+"""It has at most the games of so many generations. They go first, and the loop must not seem to have stalled."""
 GAMES_MAX: Final = 1600
 """Half of them measure the recent gain to about 25 Elo."""
 ITEMS_MAX: Final = 200
@@ -39,6 +41,8 @@ class Schedule:
     """Those since the last milestone."""
     is_due: bool
     last_model: str | None
+    usual_games: int = GAMES_MAX
+    """A loop's games in a generation, by its settings. Its first training may take far more, which others have left."""
 
     @classmethod
     def of(
@@ -61,7 +65,8 @@ class Schedule:
 
     def count_games(self, generation_games: int, games_per_item: int, at_least: int = 0) -> int:
         """Return the size of a milestone in a run whose self-play and gate have so many games in each generation."""
-        games = max(at_least, round(generation_games * max(1, GAMES_SHARE * self.generations)))
+        generations = min(max(1, GAMES_SHARE * self.generations), GENERATIONS_MAX)
+        games = max(at_least, round(generations * min(generation_games, self.usual_games)))
         return min(games, GAMES_MAX, ITEMS_MAX * games_per_item)
 
     def share_games(self, games: int, agents: Sequence[str], *, is_new_best: bool) -> Counter[str]:

@@ -87,7 +87,7 @@ def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) 
 
 def _missing_games(found: Verdict, generations: Mapping[str, int], run: Run, key: str) -> list[str]:
     """Say which games the best model has not played, and how it gets them."""
-    if run.playing in generations:
+    if run.playing is not None:
         return [f"Generation {generations[run.playing]} is playing a milestone."]
     best = generations.get(run.best or "") or max(generations.values())
     is_measured = found.gain is not None and generations[found.model or ""] == best

@@ -108,12 +108,12 @@ def verdict(ratings: Ratings, run: Run) -> Verdict:
     rated = [row for row in map(ratings.of, models) if row is not None]
     if not rated:
         return Verdict(State.TOO_EARLY)
-    best = run.best if run.best in models else rated[-1].model
+    best = run.best if run.best and run.best in models else rated[-1].model
     newer = sum(ratings.of(model) is not None for model in models[models.index(best) + 1 :])
     if ratings.uneven_score is not None:
         return Verdict(State.UNCONFIRMED, best, newer=newer, uneven_score=ratings.uneven_score)
     is_flat = decline.is_flat([row.elo for row in rated])
-    first = run.first if run.first in models[: models.index(best)] else models[0]
+    first = run.first if run.first and run.first in models[: models.index(best)] else models[0]
     if best == first:
         return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, best, newer=newer)
     evidence = _Evidence(ratings, run, first, best)
