@@ -123,3 +123,38 @@ async def test_a_stall_says_that_self_play_finds_no_slot_or_fails(run):
     await run.post("/work/fail", **lease, error="size mismatch", retryable=False)
     [problem] = stalls(run, later_minutes=61)
     assert problem.cause == Naming("size mismatch") and problem.fix == Naming(item["work_id"])
+
+
+async def train_without_model(run, trainings):
+    """Answer so many trainings with no model, and return the next one, which is left running."""
+    for count in range(trainings + 1):
+        training = await run.until(lambda item: item["work_type"] == "training")
+        if count < trainings:
+            run.api.node.clock.advance_ms(20_000)
+            await run.post("/work/complete", **await run.report(training) | {"result": {"model": None}})
+    return training
+
+
+@both_kinds
+async def test_a_trainer_that_never_gives_a_model_is_a_stall_also_while_it_runs(run, kind):
+    loop = await start(run, kind)
+    training = await train_without_model(run, 3)
+    assert not stalls(run, later_minutes=2)
+    await run.post("/work/complete", **await run.report(training) | {"result": {"model": None}})
+    assert not stalls(run, later_minutes=2)
+    training = await train_without_model(run, 4)
+    assert stalls(run)[0].cause == Naming("no new model", "last 8 trainings")
+    assert await why(run, loop) == Naming("last 8 trainings", "ringraft work logs")
+    await run.post("/work/complete", **await run.report(training) | {"result": {"model": None}})
+    assert stalls(run)[0].cause == Naming("last 9 trainings", "waits")
+    await run.post("/work/complete", **await run.report(await train_without_model(run, 0)))
+    assert not stalls(run, later_minutes=2)
+
+
+@both_kinds
+async def test_a_trainer_that_always_needs_many_rounds_of_games_is_no_stall_once_that_is_known(run, kind):
+    await start(run, kind)
+    for _ in range(3):
+        await run.post("/work/complete", **await run.report(await train_without_model(run, 7)))
+    await train_without_model(run, 7)
+    assert not stalls(run)

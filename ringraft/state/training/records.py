@@ -345,6 +345,8 @@ class LoopRecord(Stored):
     stops: Annotated[tuple[tuple[StopCause, int], ...], Since(9)] = ()
     """(cause, newest generation) of the last time that it paused itself for each cause, the latest last."""
     recovery: Annotated[Recovery | None, Since(9)] = None
+    without_model: Annotated[Failures | None, Since(11)] = None
+    """The trainings since the last model that asked for more games."""
 
     @property
     def is_endless(self) -> bool:

@@ -1,7 +1,8 @@
 """Finds a running loop that does not train, whatever the cause, and says what it waits for.
 
-A loop has *stalled* if it has spent far more games or time since its last training than its generations take. One whose
-training or gate is running never has: ``scheduling.hangs`` judges running items.
+A loop has *stalled* if it has spent far more games or time since its last model than its generations take. A running
+training or gate rules that out, because ``scheduling.hangs`` judges running items. A training does not if many before
+it gave no model.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ GENERATIONS_MIN: Final = 3
 IDLE_MS: Final = 3_600_000
 """While it is unknown, a loop has stalled if nothing has run for it for this long."""
 ITEMS_READ_MAX: Final = 10_000
+MORE_GAMES: Final = "raise num_games if the trainer needs more games, or repair it"
 MAKE_ROOM: Final = "add a worker, or pause other work; see ringraft loop list"
 
 
@@ -49,13 +51,22 @@ def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
     if wall_ms - since_ms < STALL_MIN_MS:
         return None
     running = {purpose_of(item) for item in live_items(tables, loop.loop_id) if item.is_leased}
-    if not running.isdisjoint((Purpose.TRAIN, Purpose.GATE, Purpose.TEST)):
+    if not running.isdisjoint((Purpose.GATE, Purpose.TEST)):
+        return None
+    if Purpose.TRAIN in running and (loop.without_model is None or loop.without_model.count <= STALL_FACTOR):
         return None
     spent = _too_many_games(tables, loop, since_ms, wall_ms) or _too_much_time(tables, loop, since_ms, wall_ms)
     if spent is None:
         return None
     awaited, fix = _awaited(tables, loop)
-    return Stall(f"it has had no training {spent}: {awaited}", fix, since_ms)
+    if (tries := loop.without_model) is not None and tries.count >= STALL_FACTOR:
+        cause = f'its last {tries.count:,} trainings answered {{"model": null}}'
+        if Purpose.TRAIN in running:
+            awaited, fix = cause, f"{MORE_GAMES}; read ringraft work logs {tries.work_id}"
+        else:  # Something else may hold it up now.
+            awaited, fix = f"{cause}, and {awaited}", f"{MORE_GAMES}; otherwise {fix}"
+    lacking = "training" if loop.without_model is None else "new model"
+    return Stall(f"it has had no {lacking} {spent}: {awaited}", fix, since_ms)
 
 
 def why_waits_for_training(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | None:
@@ -71,7 +82,7 @@ def why_waits_for_training(tables: Tables, loop: LoopRecord, wall_ms: int) -> st
 
 
 def _last_run_wall_ms(tables: Tables, loop: LoopRecord, work_type: str) -> int:
-    """Return when the run last completed such an item, or 0. A training counts also if it gave no model."""
+    """Return when the run last completed such an item, or 0. A training that gave no model does not count."""
     stage = tables.stages.get((loop.key, work_type))
     return 0 if stage is None else tables.wall_ms - (tables.log_ms - stage.runs[-1].ended_log_ms)
 
@@ -90,9 +101,11 @@ def _recent_generations(tables: Tables, loop: LoopRecord) -> list[GenerationReco
 def _too_many_games(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: int) -> str | None:
     cycle = _cycle(tables, loop)
     usual = settings_of(loop).num_games
-    if cycle is not None and not cycle.lacks_games:
+    is_due = cycle is not None and not cycle.lacks_games
+    if is_due and loop.without_model is None:
         if wall_ms - _last_run_wall_ms(tables, loop, "evaluation") < STALL_MIN_MS:
             return None  # Games pile up during a long gate, and its next item or the training is about to start.
+    if is_due or loop.without_model is not None:
         ends = [span.end.games for span in map(span_of, _recent_generations(tables, loop)) if span is not None]
         usual = max([usual, *(later - earlier for earlier, later in pairwise(ends))])
     if loop.order is not None:

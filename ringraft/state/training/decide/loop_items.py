@@ -37,6 +37,7 @@ from ringraft.state.training.results import games_played, trained_model, wants_m
 HISTORY_MAX = 100
 """The newest generations that an endless loop lists."""
 MEMBER_ERROR_CHARS_MAX = 200
+WITHOUT_MODEL_SINCE = 11
 NO_MODEL = "it completed without a model: write exactly one artifact, or name the model in the result"
 
 
@@ -185,9 +186,15 @@ class LoopFollower(LoopChanges):
             self.record = replace(self.record, failed_plays=failed_plays)
 
     def _trained(self, item: Item, result: dict[str, Any]) -> None:
-        record, end = self.record, item.end
+        end = item.end
         assert end is not None
         model = trained_model(result, unpacked(end.artifacts))
+        if model is not None:
+            self.record = replace(self.record, without_model=None)
+        elif wants_more_games(result) and self._tables.version >= WITHOUT_MODEL_SINCE:
+            without_model = self._one_more(self.record.without_model, Purpose.TRAIN, item, "")
+            self.record = replace(self.record, without_model=without_model)
+        record = self.record
         if model is not None and not record.is_endless:
             return  # The next step enters it in the history.
         number = max(record.trained + 1, generations.newest(self._tables, record.key))
