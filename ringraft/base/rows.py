@@ -57,6 +57,8 @@ class Rows:
     rows: list[dict[str, Any]] = field(default_factory=list)
     lines: list[int] = field(default_factory=list)
     """The line on which each row starts."""
+    headers: list[int] = field(default_factory=list)
+    """The lines that repeat the header. Each begins another of the files that were joined."""
     warnings: list[str] = field(default_factory=list)
 
 
@@ -238,20 +240,35 @@ def _body_rows(
     plain_names = list(map(plain_heading, names))
     for line, cells in body:
         stripped = [cell.strip() for cell in cells]
-        if stripped in repeated or (cells[0].startswith("#") and len(cells) < len(names)):
+        if stripped in repeated:
+            table.headers.append(line)
+            continue
+        if cells[0].startswith("#") and len(cells) < len(names):
             continue
         may_be_header = len(names) > 1 and plain_heading(cells[0]) in plain_names
         plain_cells = list(map(plain_heading, cells)) if may_be_header else []
         if plain_cells == plain_names:
             table.warnings.append(f"line {line} is ignored, because it repeats the header in another spelling")
             repeated.append(stripped)
+            table.headers.append(line)
         elif sorted(plain_cells) == sorted(plain_names):
             raise RowsError(
                 f"line {line} is a header with the columns of line {header_line} in another order; "
                 "give the joined files one order of columns"
             )
+        elif _ends_with_header(stripped, names):
+            raise RowsError(
+                f"line {line} is a row and a header in one, because a joined file did not end with a newline; "
+                "split the line, or join the files with awk 1 FILE…"
+            )
         else:
             yield line, _row(line, stripped if is_padded else cells, names, delimiter, header_line)
+
+
+def _ends_with_header(cells: list[str], names: list[str]) -> bool:
+    """Return whether the header follows a row on its line. Their last and first cell then are one."""
+    width = len(names)
+    return width > 1 and len(cells) == 2 * width - 1 and cells[width:] == names[1:]
 
 
 @lru_cache(maxsize=1024)

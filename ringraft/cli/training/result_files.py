@@ -58,6 +58,7 @@ DATE_FORMS: Final = (
 )
 SERIAL_START, SERIAL_DIGITS = date(1899, 12, 30), 5
 """A spreadsheet may also save a date as the number of days since then."""
+DECOMPRESSORS: Final = ("gzip", "zstd", "bzip2", "xz")
 UNKNOWN_PLAYERS: Final = frozenset({"", "?"})
 
 
@@ -101,6 +102,8 @@ class ResultFile:
     entries: list[Entry] = field(default_factory=list)
     names: dict[str, str] = field(default_factory=dict)
     """The names that an export has for its models, by hash."""
+    headers: list[int] = field(default_factory=list)
+    """The lines at which a CSV file repeats its header."""
     skipped: Counter[str] = field(default_factory=Counter)
     """By reason, the number of games that do not count."""
     first_skipped: dict[str, int] = field(default_factory=dict)
@@ -161,6 +164,7 @@ def read(path: str) -> ResultFile:
         raise RowsError(f"{file.name}: {error}") from None
     table = parse_rows(data, file.name, commas="text")
     file.warnings += table.warnings
+    file.headers = table.headers
     iso_dates = _iso_dates(file, table.rows)
     try:
         for line, row in zip(table.lines, table.rows, strict=True):
@@ -174,7 +178,9 @@ def _is_pgn(path: str, start: bytes) -> bool:
     """Return whether a file that begins with ``start`` is PGN. Raises RowsError if it is not text."""
     for signature, kind in BINARY.items():
         if start.startswith(signature):
-            raise RowsError(f"is {kind}; give it as plain PGN or CSV")
+            program = kind.removeprefix("compressed with ")
+            pipe = f", as in {program} -dc FILE | ringraft elo import GAME -" if program in DECOMPRESSORS else ""
+            raise RowsError(f"is {kind}; give it as plain PGN or CSV{pipe}")
     return path.lower().endswith(".pgn") or pgn.TAG_LINE.search("".join(pgn.decode([start]))) is not None
 
 

@@ -2,7 +2,8 @@
 
 A game with an id, moves or a time has the same key in every file. A bare result says too little for that: two files
 with ``A,B,1-0`` need not have the same game. So its key is a hash of all bare results up to it, and an import's id is
-that of its last one. A file then shares results only with the imports that it repeats or continues.
+that of its last one. A file then shares results only with the imports that it repeats or continues. CSV files
+that were joined are imported one by one, as their repeated headers divide them.
 
 A new game gets the key of its standard spelling (``base.pgn_spellings``). Release 0.6 derived keys from a file's own
 spelling, so the cluster is also asked for the keys of the other spellings.
@@ -14,9 +15,11 @@ import asyncio
 import hashlib
 import re
 import unicodedata
+from bisect import bisect
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from ringraft.base.rows import RowsError
@@ -120,10 +123,14 @@ class Sender:
     file: ResultFile
     scope: str
     progress: Callable[[int, int], None]
+    sent: dict[str, str] = field(default_factory=dict)
+    """By key, the import of each result that earlier parts of the file have added, or would add in a dry run."""
 
     async def look_up(self, entries: dict[str, Entry]) -> Answers:
         """Check results, and return which of them the cluster has."""
-        return await self.send(_id_of(_hashed()), entries, dry_run=True)
+        answers = await self.send(_id_of(_hashed()), entries, dry_run=True)
+        answers.known |= {key: self.sent[key] for key in entries if key in self.sent}
+        return answers
 
     async def send(self, import_id: str, entries: dict[str, Entry], *, done: int = 0, **fields: Any) -> Answers:
         """Send results in batches. The progress bar has ``done`` results before them."""
@@ -222,7 +229,13 @@ async def _look_up_detailed(sender: Sender, entries: Sequence[Entry]) -> Lookup:
     return Lookup([chosen_keys[key] for key in standard_keys], answers)
 
 
-async def _look_up(sender: Sender) -> tuple[dict[str, Entry], Answers, Parting | None]:
+class LookedUp(NamedTuple):
+    keyed: dict[str, Entry]
+    answers: Answers
+    branch: Parting | None
+
+
+async def _look_up(sender: Sender) -> LookedUp:
     """Return the file's results by key, what the cluster has of them, and where they part from an earlier import."""
     entries = sender.file.entries
     bare = await _look_up_bare(sender, [entry for entry in entries if entry.evidence is Evidence.NONE])
@@ -236,7 +249,7 @@ async def _look_up(sender: Sender) -> tuple[dict[str, Entry], Answers, Parting |
         key: work_id for key, work_id in (bare.answers.known | detailed.answers.known).items() if key in keyed
     }
     answers.excluded = (bare.answers.excluded | detailed.answers.excluded).intersection(answers.known.values())
-    return keyed, answers, bare.branch
+    return LookedUp(keyed, answers, bare.branch)
 
 
 def _caseless(name: str) -> str:
@@ -264,38 +277,92 @@ async def _case_warnings(sender: Sender, variant: str) -> list[str]:
     return warnings
 
 
-async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, Any]:
-    """Check all results first, so that a file with a fault adds none. Then send the new ones."""
-    file = sender.file
-    keyed, before, branch = await _look_up(sender)
+def _parts(file: ResultFile, keyed: dict[str, Entry], known: Container[str]) -> list[ResultFile]:
+    """Return the files that were joined into this one. ``keyed`` has its results' keys as those of one file.
+
+    Release 0.6 imported it under those keys, so the leading parts that are ``known`` by them stay together.
+    """
+    bare = {key: entry for key, entry in keyed.items() if entry.evidence is Evidence.NONE}
+    if not bare:
+        return [file]
+    known_line = max((entry.line for key, entry in bare.items() if key in known), default=0)
+    starts = [line for line in file.headers if line > known_line]
+    parts = groupby(file.entries, lambda entry: bisect(starts, entry.line))
+    return [replace(file, entries=list(entries)) for _, entries in parts]
+
+
+@dataclass(slots=True)
+class Imported:
+    """What has come of a file's parts."""
+
+    ids: list[str] = field(default_factory=list)
+    games: int = 0
+    known_games: int = 0
+    known_from: set[str] = field(default_factory=set)
+    excluded: set[str] = field(default_factory=set)
+    repeated_lines: list[int] = field(default_factory=list)
+    """The first line of each part that repeats or continues an earlier part."""
+    warnings: list[str] = field(default_factory=list)
+
+
+async def _import_part(sender: Sender, looked_up: LookedUp, done: Imported, *, is_again: bool, is_dry: bool) -> None:
+    """Send the new results of one file or part, and add the outcome to ``done``."""
+    keyed, before, branch = looked_up
     is_again = is_again and bool(before.excluded)
     counted = {key for key, work_id in before.known.items() if not (is_again and work_id in before.excluded)}
     new = {key: entry for key, entry in keyed.items() if key not in counted}
-    import_id, warnings = None, [*file.warnings, *_skipped_texts(file), *await _case_warnings(sender, before.variant)]
-    if branch and not before.known:
-        warnings.append(
-            f"{file.name}: it begins like {branch.earlier_id}, but line {branch.line} differs, so all its games count "
-            "as new; if it is a corrected copy, take that import out with `ringraft elo exclude`"
+    if branch and not before.known and branch.earlier_id not in sender.sent.values():
+        done.warnings.append(
+            f"{sender.file.name}: it begins like {branch.earlier_id}, but line {branch.line} differs, so all its games "
+            "count as new; if it is a corrected copy, take that import out with `ringraft elo exclude`"
         )
+    if any(key in sender.sent and keyed[key].evidence is Evidence.NONE for key in counted):
+        done.repeated_lines.append(sender.file.entries[0].line)
+    import_id = _import_id(keyed)
     if new and not is_dry:
         again = _hashed(*sorted(before.excluded))[:SUFFIX_DIGITS] if is_again else None
-        added = await sender.send(_import_id(keyed), new, done=len(counted), again=again)
+        added = await sender.send(import_id, new, done=len(counted), again=again)
         import_id = added.import_id
-        warnings += added.warnings
-    if before.excluded and not is_again:
-        excluded = ", ".join(sorted(before.excluded))
+        done.ids.append(import_id)
+        done.warnings += [warning for warning in added.warnings if warning not in done.warnings]
+    done.games += sum(entry.games for entry in new.values())
+    done.known_games += sum(keyed[key].games for key in counted)
+    done.known_from.update(before.known[key] for key in counted if key not in sender.sent)
+    done.excluded.update(() if is_again else before.excluded)
+    sender.sent.update(dict.fromkeys(new, import_id))
+
+
+async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, Any]:
+    """Check all results first, so that a file with a fault adds none. Then send the new ones."""
+    file = sender.file
+    whole = await _look_up(sender)
+    variant, parts = whole.answers.variant, _parts(file, whole.keyed, whole.answers.known)
+    done = Imported(warnings=[*file.warnings, *_skipped_texts(file), *await _case_warnings(sender, variant)])
+    for part in parts:
+        part_sender = replace(sender, file=part)
+        looked_up = whole if len(parts) == 1 else await _look_up(part_sender)
+        await _import_part(part_sender, looked_up, done, is_again=is_again, is_dry=is_dry)
+    if lines := done.repeated_lines:
+        more = f" (like {plural(len(lines) - 1, 'later part')})" if lines[1:] else ""
+        done.warnings.append(
+            f"{file.name}: the part from line {lines[0]}{more} repeats an earlier part, so those games count once; "
+            "if they are other games, give each game an id in a column game_id"
+        )
+    if done.excluded:
+        excluded = ", ".join(sorted(done.excluded))
         fix = "to count them, undo that with `ringraft elo include`, or pass --again"
-        warnings.append(f"{file.name}: some of its games came with {excluded}, which is excluded; {fix}")
+        done.warnings.append(f"{file.name}: some of its games came with {excluded}, which is excluded; {fix}")
     return {
         "file": file.name,
-        "config": before.variant,
-        "id": import_id,
-        "games": sum(entry.games for entry in new.values()),
-        "known_games": sum(keyed[key].games for key in counted),
-        "known_from": sorted({before.known[key] for key in counted}),
+        "config": variant,
+        "id": done.ids[-1] if done.ids else None,
+        "ids": done.ids,
+        "games": done.games,
+        "known_games": done.known_games,
+        "known_from": sorted(done.known_from),
         "skipped": file.skipped.total(),
         "dry_run": is_dry,
-        "warnings": warnings,
+        "warnings": done.warnings,
     }
 
 
@@ -312,7 +379,10 @@ def _summary(done: dict[str, Any]) -> str:
     text = f"{done['config']}: {verb} {plural(done['games'], 'game')} from {done['file']}"
     if done["known_games"]:
         text += f"; the cluster had {done['known_games']} already (if those are other games, pass --id NAME)"
-    if done["id"]:
+    if len(done["ids"]) > 1:
+        undo = f"ringraft elo exclude {done['config']} --item ID"
+        text += f"; its parts are {len(done['ids'])} imports, so undo each with: {undo}"
+    elif done["id"]:
         text += f"; undo it with: ringraft elo exclude {done['config']} --item {done['id']}"
     return text
 
@@ -330,4 +400,4 @@ async def import_file(ratings: Ratings, game: str, file: str, scope: str, *, is_
         sender = Sender(ratings, game, results, scope, progress)
         done = await _import(sender, is_again=is_again, is_dry=is_dry)
     warn(done["warnings"])
-    render(done, lambda _: print_ids(filter(None, [done["id"]])), _summary(done))
+    render(done, lambda _: print_ids(done["ids"]), _summary(done))

@@ -5,6 +5,7 @@ import hashlib
 import io
 import itertools
 import json
+import lzma
 import random
 import re
 
@@ -13,6 +14,7 @@ import pytest
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.training import result_import
 from ringraft.client.ratings import Ratings
+from tests.wording import Naming
 
 NUMBERS = itertools.count()
 HOSTILE = '=SUM(1;-2) "x\\" <b>'
@@ -262,3 +264,41 @@ def test_checkpoints_in_a_tournament_are_shown_by_their_files_names(live, tmp_pa
         assert live("elo", "name", "hex5", models[0], taken)[0] == ExitCode.ERROR, taken
     assert live("elo", "name", "hex5", "epoch-3.pt", "--remove")[0] == 0
     assert f"{models[2][:12]}@800" in live("elo", "leaderboard", "hex5")[1]
+
+
+FIRST, SECOND = table("1-0", "0-1", "1-0"), table("1-0", "1/2-1/2")
+
+
+@pytest.mark.parametrize(
+    ("texts", "games"),
+    [
+        ([FIRST, SECOND, FIRST + SECOND, SECOND + FIRST], [3, 2, 0, 0]),
+        ([FIRST + SECOND, SECOND, FIRST, SECOND + FIRST, SECOND + "a,b,1-0\n" + FIRST], [5, 0, 0, 0, 1]),
+    ],
+)
+def test_each_of_joined_files_is_known_as_if_it_came_alone(variant, texts, games):
+    assert [variant.load(text)["games"] for text in texts] == games
+    assert sum(variant.board()["a"]) == sum(games)
+
+
+def test_a_file_that_was_joined_twice_counts_once_and_says_so(variant):
+    dry, done = (variant.load(FIRST + SECOND + FIRST, *flags) for flags in (["--dry-run"], []))
+    assert (dry["games"], done["games"], len(done["ids"])) == (5, 5, 2)
+    assert dry["warnings"] == done["warnings"] == [Naming("line 9", "count once")]
+
+
+def test_joined_files_that_release_6_imported_as_one_stay_known(variant, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(result_import, "_parts", lambda file, *_: [file])
+        assert variant.load(FIRST + SECOND)["games"] == 5
+    third = table("0-1")
+    assert [variant.load(text)["games"] for text in (FIRST + SECOND, third, FIRST + SECOND + third)] == [0, 1, 0]
+
+
+def test_a_refusal_names_a_missing_newline_and_a_pipe_that_works(variant, monkeypatch):
+    assert "did not end with a newline" in variant.live("elo", "import", variant.name, variant.path(FIRST[:-1] * 2))[2]
+    (packed := variant.directory / "results.xz").write_bytes(lzma.compress(FIRST.encode()))
+    assert "xz -dc FILE | ringraft elo import GAME -" in variant.live("elo", "import", variant.name, str(packed))[2]
+    for text, games in ((FIRST, 3), (game(), 1)):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+        assert json.loads(variant.elo("import", "-", "--json"))["games"] == games
