@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ringraft.data.store import CHUNK_BYTES, NoSuchFile, open_plain
-from ringraft.worker.files.window import LINKS_DIRECTORY, link_names
+from ringraft.worker.files.window import LINKS_DIRECTORY, first_files_in, link_names
 from ringraft.worker.task import WINDOW_FILE
 
 WORD: Final = re.compile(r"[^\s/'\"`()\[\]<>=:,;]+")
@@ -46,7 +46,8 @@ def suspect_in(output: str, run: Path, windows: Path) -> Suspect | None:
     except NoSuchFile:
         return None
     paths = [path for path in listed if path.is_relative_to(windows) and ".." not in path.parts]
-    names = list(link_names(paths)) if (run / LINKS_DIRECTORY).is_dir() else [path.name for path in paths]
+    has_links = (run / LINKS_DIRECTORY).is_dir()
+    names = list(link_names(paths, first_files_in(run))) if has_links else [path.name for path in paths]
     known = set(names)
     name = next((word for each in reversed(WORD.findall(output)) if (word := each.rstrip(".")) in known), None)
     files = [one for one in zip(names, paths, strict=True) if name in (None, one[0])]

@@ -18,14 +18,14 @@ import tarfile
 import threading
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
-from ringraft.data.store import SHA256, NoRoom, Store, StoreError
+from ringraft.data.store import SHA256, NoRoom, NoSuchFile, Store, StoreError, open_plain
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.state.training.results import VIEWER_FILE
@@ -39,6 +39,8 @@ from ringraft.worker.task import WINDOW_FILE, ArgumentError
 DIRECTORY: Final = "windows"
 LINKS_DIRECTORY: Final = "files"
 """In a training's run directory: its ``{files_dir}``."""
+FIRST_FILES: Final = "first-files.txt"
+"""In a training's run directory: the paths of those files of its window that are of the dataset's first item."""
 WINDOWS_KEPT: Final = 4
 """The files of this many of a dataset's last windows stay, so that trainings of different sizes can alternate."""
 UNUSED_S: Final = 7 * 86_400.0
@@ -96,7 +98,8 @@ class Windows:
         ``dataset`` is the item's ``game_dataset``. Returns the files that no node has. Raises ArgumentError,
         ClientError, TransferFailed, StoreError, OSError.
         """
-        key, files = dataset["dataset"], await self._read(dataset)
+        key = dataset["dataset"]
+        files, first_files = await self._read(dataset)
         if not files:
             raise ArgumentError(NO_GAMES.format(key))
         self._running[key].append(files[0][1])
@@ -113,7 +116,7 @@ class Windows:
             new = [file for file in files if file[0] not in paths]
             changed = [sha256 for sha256, time_ms in new if f"{time_ms}-{sha256}" in sizes]
             await in_thread(list, map(self._staging.files.store.verify, changed))
-            note(f"the window has {len(files)} files, of which {len(new)} are new to this worker")
+            note(f"files in the window: {len(files)}; new to this worker: {len(new)}")
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note, lambda: self.gone(dataset))
             for some in _steps([file for file in new if file[0] not in missing]):
                 paths |= await in_thread(_placed, self._staging, directory, some)
@@ -123,6 +126,7 @@ class Windows:
             reason = next(iter(missing.values()), "it was deleted")
             raise TransferFailed(f"no node has any of the {len(files)} files of the window: {reason}")
         lacking = await in_thread(_write_list, run / WINDOW_FILE, files, paths)
+        await in_thread(_write_list, run / FIRST_FILES, first_files, paths)
         if lacking:
             note(f"continuing without {len(lacking)} files of the window that no node has, such as {lacking[0]}")
         return lacking
@@ -168,14 +172,20 @@ class Windows:
         with self._evicting:  # From here on, ``release`` sees that this training runs.
             return _prune(self._staging.files.store, directory, oldest_ms, in_use, user)
 
-    async def _read(self, dataset: Mapping[str, Any]) -> Files:
-        """The window's files. One that several items have produced counts as of the first."""
+    async def _read(self, dataset: Mapping[str, Any]) -> tuple[Files, Files]:
+        """Return the window's files, and those of the dataset's first item among them.
+
+        A file that several items have produced counts as of the first.
+        """
         times: dict[str, int] = {}
+        first_files: Files = ()
         async for page in self._pages(dataset):
             for item in page["items"]:
                 for time_ms, file in enumerate(item["files"], item["time_ms"]):
                     times.setdefault(file["sha256"], time_ms)
-        return list(times.items())
+                if item.get("position") == 0:
+                    first_files = list(times.items())
+        return list(times.items()), first_files
 
     async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
@@ -199,16 +209,29 @@ class Windows:
             first = page["next"]
 
 
-def link_names(files: Sequence[Path]) -> Iterator[str]:
+def first_files_in(run: Path) -> set[Path]:
+    """Return the paths in a training's ``FIRST_FILES``. It has none if its config names the files."""
+    try:
+        with open_plain(run / FIRST_FILES) as file:
+            return {Path(os.fsdecode(line)) for line in file.read().splitlines()}
+    except NoSuchFile:
+        return set()
+
+
+def link_names(files: Sequence[Path], first_files: Container[Path] = ()) -> Iterator[str]:
     """Yield the files' names in one directory. Each of several ``games.bin.gz`` becomes ``games-NUMBER.bin.gz``.
 
-    The number does not depend on the other files, because trainers hold games out by the name of their file.
+    The number does not depend on the other files, because trainers hold games out by the name of their file. For that
+    reason the dataset's ``first_files`` keep the names that they had while they were alone.
     """
     uses = Counter(path.name for path in files)
-    taken = {name for name, count in uses.items() if count == 1}
+    plain = {path.name for path in files if uses[path.name] == 1 or path in first_files}
+    taken = set(plain)
     for path in files:
         name = path.name
-        if uses[name] > 1:
+        if name in plain:
+            plain.remove(name)  # The files are oldest first.
+        else:
             dot = (name + ".").index(".", 1)
             stem, suffixes = f"{name[:dot]}-{_number_of(path)}", name[dot:]
             name, copies = stem + suffixes, 1

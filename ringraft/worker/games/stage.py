@@ -28,7 +28,7 @@ from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
-from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
+from ringraft.worker.files.window import LINKS_DIRECTORY, first_files_in, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.games import unread
 from ringraft.worker.games.results import Run, stored, winners_share
@@ -481,9 +481,9 @@ def _kept(staged: Path, directory: Path) -> Path:
 
 
 def _link_all(files: Sequence[Path], directory: Path) -> None:
-    """Put ``files`` into one new directory."""
+    """Put ``files`` into a new directory of the run directory."""
     directory.mkdir()
-    for path, name in zip(files, link_names(files), strict=True):
+    for path, name in zip(files, link_names(files, first_files_in(directory.parent)), strict=True):
         try:
             os.link(path, f"{directory}/{name}")
         except OSError:  # Another file system, or another user's file.

@@ -174,3 +174,13 @@ async def test_a_former_trainer_fetches_no_more_games(trainer):
     await until(lambda: not trainer.windows._followed)
     prefetching.cancel()
     assert trainer.fetched == [first]
+
+
+async def test_a_file_has_one_name_in_the_directory_of_links_while_the_window_grows_and_moves(trainer):
+    for number in range(3):
+        trainer.play(b"%d" % number)
+    trainer.items = [item | {"position": position} for position, item in enumerate(trainer.items)]
+    names = ["games.bin", "games-2000.bin", "games-3000.bin"]
+    for first, end in ((0, 1), (0, 2), (0, 3), (1, 3)):
+        paths = await trainer.stage(first, end)
+        assert list(window.link_names(paths, window.first_files_in(trainer.root / "run"))) == names[first:end]
