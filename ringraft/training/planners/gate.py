@@ -56,6 +56,13 @@ def has_void_games(played: Collection[FinishedItem]) -> bool:
     return any(match.tally is not None and match.tally.void for match in played)
 
 
+def void_advice(played: Collection[FinishedItem]) -> str:
+    """Return the next step to add to the error of a gate without a result; empty unless games were void."""
+    if not has_void_games(played):
+        return ""
+    return "; make the match report wins, draws or losses, and send it with ringraft game add"
+
+
 def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     """Explain a gate that has ended undecided, if games without a result are the cause."""
     if decide(gate, matches) is not Decision.UNDECIDED:

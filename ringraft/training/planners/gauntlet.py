@@ -252,7 +252,10 @@ def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished
     name, candidate, best = gauntlet.judge.name, gauntlet.settings.candidate, gauntlet.standing.best
     progress = gauntlet.progress
     failed = {"failed_item": min(done)} if done else {}
-    failure = Step(report | {"state": "failed", "why": f"no game finished: {progress.first_error}"} | failed)
+    why = f"no game finished: {progress.first_error}"
+    if advice := gate.void_advice(done.values()):
+        why += f", and none of all {progress.asked * len(gauntlet.opponents):,} games has a result{advice}"
+    failure = Step(report | {"state": "failed", "why": why} | failed)
     if not gauntlet.settings.promote or not gauntlet.plays_only(best):
         return failure
     if not progress.checked:

@@ -205,6 +205,7 @@ async def test_a_loop_whose_games_are_all_void_fails(run, kind):
     await run.begin(kind, gate=False, num_games=8)
     await work(run, lambda: False, void_matches(itertools.repeat(True)), "gate")
     assert record(run).state == "FAILED" and not promotions(run)
+    assert record(run).why == Naming("all 64 games", "ringraft game add")
 
 
 async def test_a_void_final_match_does_not_fail_a_loop(run):

@@ -377,7 +377,7 @@ class LoopStep:
         if progress.checked or (played and not total.games):
             more = None if progress.checked else gate.take_games_after_void(judge.gate, ledger, played.values(), asked)
             if more is None:
-                return self._judge_without_games(candidate, opponent, played)
+                return self._judge_without_games(candidate, opponent, played, asked)
         else:
             more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
@@ -395,16 +395,18 @@ class LoopStep:
         )
         return None
 
-    def _judge_without_games(self, candidate: str, opponent: str, played: Finished) -> Step | None:
+    def _judge_without_games(self, candidate: str, opponent: str, played: Finished, asked: int) -> Step | None:
         """Fail, unless the fault is the best model's."""
         progress = self._progress
         work_id, error = progress.checked or _first_fault(played, TALLY)
+        if not progress.checked and gate.has_void_games([played[work_id]]):
+            error += f", and none of all {asked:,} games has a result"
         # A worker of an earlier release would take the checks for games of the gate.
         if not progress.checked and opponent != candidate and self._standing.is_leader:
             progress.checked = [work_id, error]
             return self._wait_for(self._items.make_checks(candidate, opponent), AFTER_GATE)
         if not progress.checked or not gate.is_best_broken(played.values(), candidate):
-            return self._fail(NO_MATCH, work_id, error)
+            return self._fail(NO_MATCH, work_id, error + gate.void_advice(played.values()))
         progress.first = candidate  # The earlier models may not be able to play a final match.
         warning = gate.REPLACED.format(best=progress.best, error=error)
         self._end_generation(Tally(), errors=self._gate().games, passed=True, warning=warning)
