@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 ELO_SHOWN_MAX: Final = 1200.0
 """The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
+RUNS_SHOWN: Final = 5
 
 ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
@@ -54,6 +55,14 @@ def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str
     if elo["low"] == -ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
         return f"at most {high}{unit}"
     return f"{value}{unit} ({low} to {high})"
+
+
+def unfinished_text(runs: Sequence[str]) -> str:
+    """Return what to add when a command has found an ended loop: the game's runs whose loops go on."""
+    if not runs:
+        return ""
+    more = f" and {len(runs) - RUNS_SHOWN} more" if len(runs) > RUNS_SHOWN else ""
+    return f"; the game still has an unfinished loop in {', '.join(runs[:RUNS_SHOWN])}{more}"
 
 
 def answer_text(verdict: Mapping[str, Any]) -> str:

@@ -222,6 +222,8 @@ class ExclusionChanged(TypedDict):
 class Dataset(DatasetRow):
     window: Window
     window_size: WindowLimits
+    max_lag: int | None
+    """That of the run's unfinished loop. The window has no older games."""
     unlisted: Totals
     expired: Totals
     """The oldest items, whose files are known to be gone. They include the unlisted ones."""
@@ -563,6 +565,8 @@ class LeagueRow(TypedDict):
 
 
 class Loop(Plan, LoopReport, LoopUsage):
+    unfinished_runs: NotRequired[list[str]]
+    """In the status of a loop that has ended: the other runs of its game that have an unfinished loop."""
     abandoned: NotRequired[list[GenerationRange]]
     """The generations that rollbacks have left behind. Their entries in ``history`` have ``is_abandoned``."""
     league: NotRequired[list[LeagueRow] | None]

@@ -11,10 +11,12 @@ from typing import Any
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import SEPARATOR, key_of, source_of
 from ringraft.state.training.games import TRAINING, game_of
+from ringraft.state.training.lag import is_fresh
 from ringraft.state.training.trainers import trainers_of
 from ringraft.training.history.generations import rollback_line
+from ringraft.training.history.loops import settings_of
 
 TRAINERS_SHOWN = 3
 
@@ -65,6 +67,21 @@ def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *
             f"this loop starts without a model, although {key} has one; to go on from it, add model={best.hex()}"
         )
     return found + _from_nothing(tables, key)
+
+
+def of_player(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
+    """For a self-play campaign whose model does not follow the run's best one."""
+    warnings, model = [], sha256_of(config.get("model")) or b""
+    for loop in tables.loops.values():
+        max_lag = None if loop.has_ended or source_of(tables, loop.key) != key else settings_of(loop).max_lag
+        if max_lag is None:
+            continue
+        use = "none of these games, because their model is not one of its newest"
+        if is_fresh(tables, loop.key, model, max_lag):
+            use = "these games only until their model is too old"
+        fix = "leave out model, so that the best one plays"
+        warnings.append(f"{loop.loop_id} ({loop.key}) has max_lag={max_lag}, so it trains on {use}; {fix}")
+    return warnings
 
 
 def of_promotion(tables: Tables, key: str, model: bytes) -> list[str]:

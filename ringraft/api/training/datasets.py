@@ -47,7 +47,7 @@ from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, row
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
 from ringraft.state.view import rfc3339, totals_view, window_view
-from ringraft.training.history.loops import next_window
+from ringraft.training.history.loops import max_lag_of, next_window
 
 PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
@@ -120,6 +120,7 @@ def _view(
         **_row(tables, dataset),
         "window": window_view(next_window(tables, dataset.key, size)),
         "window_size": {"games": size[0], "items": size[1], "files": size[2]},
+        "max_lag": max_lag_of(tables, dataset.key),
         "unlisted": totals_view(_before(tables, games, volumes_of(tables, games))),
         "expired": totals_view(
             _before(tables, games, (one for one in volumes_of(tables, games) if not one.is_expired))

@@ -12,7 +12,7 @@ from ringraft.base.schema import Field, String
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import board_of, registered_name
+from ringraft.state.training.boards import board_of, game_name, registered_name
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history.loops import settings_of
 
@@ -57,6 +57,17 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
         hint = f"the newest are of {', '.join(runs)}" if runs else "start one with `ringraft loop start`"
         raise Problem("not_found", f"there is no loop of the run {given}; {hint}")
     return word
+
+
+def unfinished_runs(tables: Tables, record: LoopRecord) -> list[str]:
+    """Return the other runs of a loop's game that have an unfinished loop. A user may have meant one of them."""
+    game = _game_of(tables, record)
+    runs = {loop.key for loop in tables.loops.values() if not loop.has_ended and _game_of(tables, loop) == game}
+    return sorted(runs - {record.key})
+
+
+def _game_of(tables: Tables, record: LoopRecord) -> str:
+    return registered_name(tables, record.key) if board_of(tables, record.key) else game_name(record.class_key)
 
 
 def _of_game(tables: Tables, records: list[LoopRecord], run: RunName) -> list[LoopRecord]:

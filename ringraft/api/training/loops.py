@@ -6,6 +6,8 @@ ago, and is read from the archive like any plan.
 
 from __future__ import annotations
 
+import json
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
@@ -18,11 +20,12 @@ from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training import branches, continuation, generations, league, plans, rollback_games, safeguards
-from ringraft.api.training.loop_names import LOOP, id_of
+from ringraft.api.training.loop_names import LOOP, id_of, unfinished_runs
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
+from ringraft.base.outcomes import unfinished_text
 from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
 from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
@@ -193,7 +196,7 @@ class Loops(plans.Plans):
             safeguards.check_budget(call.node.replica.machine.tables, name)
             await _follow_version(call, name)
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
-        answer: LoopChanged = await commit(call, command, verb)
+        answer = await _commit_change(call, name, command, verb)
         record = call.node.replica.machine.tables.loops.get(name)
         return answer if record is None else {**answer, "config": record.key}
 
@@ -244,7 +247,7 @@ class Loops(plans.Plans):
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             gate.check(tables, call.principal, op)  # A change that is refused must leave the source as it is.
             await branches.set_source(call, record.key, name, config)
-        answer: LoopChanged = await commit(call, call.command(verb, op), verb)
+        answer = await _commit_change(call, name, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
         warnings = self._warnings(call, config)
         had = settings_of(record).params or {}
@@ -270,6 +273,10 @@ class Loops(plans.Plans):
         params = _kept_params(params_of(before), given, removed)
         # A version of the game may have dropped a parameter. It stays, because a restore may bring it back.
         ignored = {key: value for key, value in params.items() if game.source == BUNDLE and key not in game.params}
+        if dropped := sorted(ignored.keys() & params_of(given).keys()):
+            fix = f"take it out of the loop with {shlex.quote(f'{REMOVE_PARAMS}={json.dumps(dropped)}')}"
+            message = f"{game.name} has no parameter {shown(dropped[0])} any more; {fix}"
+            raise problem_from_faults([Fault("/params", message)])
         asked |= given
         if "params" in asked:
             asked["params"] = {key: params[key] for key in params if key not in ignored} | params_of(given)
@@ -285,7 +292,12 @@ class Loops(plans.Plans):
         """Return a loop's progress."""
         tables = call.node.replica.machine.tables
         record = tables.loops.get(id_of(tables, call.query["id"]))
-        return await super().status(call) if record is None else self._view(call, record)
+        if record is None:
+            return await super().status(call)
+        view = self._view(call, record)
+        if record.has_ended:
+            view["unfinished_runs"] = unfinished_runs(tables, record)
+        return view
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         return dict(complete_report(item["config"], await super()._report(call, name, item)))
@@ -321,6 +333,20 @@ class Loops(plans.Plans):
         return next(
             (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
         )
+
+
+async def _commit_change(call: Call, loop_id: str, command: Command, verb: Verb) -> LoopChanged:
+    """Return the answer to a command. Raises Problem, which for an ended loop names the game's unfinished ones."""
+    try:
+        return cast(LoopChanged, await commit(call, command, verb))
+    except Problem as problem:
+        tables = call.node.replica.machine.tables
+        record = tables.loops.get(loop_id)
+        if problem.code != "already_final" or record is None or not (runs := unfinished_runs(tables, record)):
+            raise
+        ended = f"{loop_id} ({record.key}) is already {record.state.lower()}"
+        detail = (problem.detail if record.state == FAILED else ended) + unfinished_text(runs)
+        raise Problem(problem.code, detail, members=problem.members) from None
 
 
 async def _follow_version(call: Call, loop_id: str) -> None:

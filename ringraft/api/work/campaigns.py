@@ -147,6 +147,8 @@ class Campaigns:
             warnings += lineage_warnings.of_trainer(
                 tables, key_of(order), created["campaign_id"], unpacked(order.config)
             )
+        elif order.work_type == GAMES and order.class_key and not order.takes_best:
+            warnings += lineage_warnings.of_player(tables, key_of(order), unpacked(order.config))
         campaign, config = tables.campaigns.get(created["campaign_id"].lower()), unpacked(order.config)
         # A repeat must not exclude the results of a campaign whose run has changed its parameters since.
         is_new = created["status"] == "created"

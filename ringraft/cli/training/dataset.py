@@ -71,16 +71,26 @@ async def show(target: Target, run: RunName) -> None:
     render(found, _print_dataset, hint if names else "")
 
 
+def window_text(dataset: Answer) -> str:
+    """Return the rule that gives a dataset's window, and why the window is smaller than that asks."""
+    sizes, max_lag = dataset["window_size"], dataset.get("max_lag")
+    least = " and ".join(plural(count, unit[:-1]) for unit, count in sizes.items() if count)
+    bound = "" if max_lag is None else f" within max_lag={max_lag}"
+    rule = f"the newest whole items{bound}, until they hold {least}"
+    if all(dataset["window"][unit] >= count for unit, count in sizes.items()):
+        return rule
+    if max_lag is not None and dataset["window"]["games"] < dataset["games"] - dataset["excluded"]["games"]:
+        return f"{rule}; the other games are too old"
+    return f"{rule}; there are not that many yet"
+
+
 def _print_dataset(found: Answer) -> None:
     state = found["state"]
-    least = [plural(count, unit[:-1]) for unit, count in found["window_size"].items() if count]
-    is_short = any(found["window"][unit] < count for unit, count in found["window_size"].items())
-    window = f"the newest whole items, until they hold {' and '.join(least)}"
     print_fields(
         [
             ("dataset", found["dataset"]),
             *([("games", f"those of {found['games_from']}")] if found.get("games_from") else []),
-            ("window", window + ("; there are not that many yet" if is_short else "")),
+            ("window", window_text(found)),
             ("best model", found["model"] or "none"),
             ("trainer's state", f"{size(state['bytes'])}, saved {ago(state['saved_at'])}" if state else "none"),
             ("use of games", use_text(found["use"]) if found.get("use") else "none trained on yet"),

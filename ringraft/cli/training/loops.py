@@ -52,7 +52,7 @@ STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
     "endless", "files", "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models",
-    "run_changes", "setups", "threshold", "trainer_plays", "unpriced_share", "verdict",
+    "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs", "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -174,8 +174,11 @@ def _best_text(model: str | None, rated: Report) -> str | None:
 
 def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
-    void = f", and {plural(final['errors'], 'game')} had no result" if final["errors"] else ""
-    return f"{record_text(final)} against {opponent}{void}{even_note(report.get('num_players'))}"
+    return f"{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
+
+
+def _void_text(final: Report) -> str:
+    return f", and {plural(final['errors'], 'game')} had no result" if final["errors"] else ""
 
 
 def _held_back_text(report: Report) -> str:
@@ -271,7 +274,7 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"In the gate, {gate}.")
     if final := report.get("final"):
         opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
-        record = record_text(final) + even_note(report.get("num_players"))
+        record = record_text(final) + _void_text(final) + even_note(report.get("num_players"))
         lines.append(f"In the final match against {opponent}, the best {record}.")
     if report.get("verdict"):
         lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import answer_text, even_text
+from ringraft.base.outcomes import answer_text, even_text, unfinished_text
 from ringraft.base.run_name import FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
@@ -161,13 +161,16 @@ def group_of(kind: Kind) -> click.Group:
     @_id_argument(kind)
     @cluster_command
     async def cancel(target: Target, plan_id: str) -> None:
-        done = await kind.subject(target.client).cancel(plan_id)
-        title = kind.title(await kind.subject(target.client).status(done["id"])) if kind.title else done["id"]
+        before = await kind.subject(target.client).status(plan_id, consistency="linearizable")
+        done = await kind.subject(target.client).cancel(before.get("id", plan_id))
+        title = kind.title(before) if kind.title else done["id"]
+        others = unfinished_text(before.get("unfinished_runs", ()))
         if done["status"] != "cancelled":
             problem = f"is already {done['status']}" if done["status"] in ENDED else "was not cancelled; try again"
-            raise CommandFailed(ExitCode.ERROR, f"{title} {problem}")
+            raise CommandFailed(ExitCode.ERROR, f"{title} {problem}{others}")
         more = f", with {plural(done['count'], 'unfinished item')}" if done["count"] else ""
-        render(done, f"{title} is cancelled{more}")
+        outcome = "was already cancelled, so nothing was stopped" if before["state"] in ENDED else "is cancelled"
+        render(done, f"{title} {outcome}{more}{others}")
 
     @group.command(help=with_examples(f"Show the progress and results of a {noun}.", f"{name} status {example_id}"))
     @_id_argument(kind)
@@ -243,7 +246,7 @@ async def _start(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool
         hidden = kind.shown(detailed).keys() - {*BRIEF, *(one.member for one in kind.tables(detailed))}
     render(report, lambda _: _show(kind, detailed, *hidden))
     if state != "done":
-        why = report.get("why") or report["error"] or state
+        why = readable(report.get("why") or report["error"] or state)
         echo_err(f"{started['id']} " + (why if why.startswith(state) else f"{state}: {why}"))
     for line in kind.summary_of(detailed) if kind.summary_of is not None else ():
         echo_err(line)
@@ -258,6 +261,8 @@ def _show(kind: Kind, report: Report, *hidden: str) -> None:
     why = report.get("why") or ""
     hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
     fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems", NAMES)}
+    if fields.get("why"):
+        fields["why"] = readable(why)
     for table in kind.tables(report) if NAMES in report else ():
         fields[table.member] = [{**row, NAMES: report[NAMES]} for row in fields.get(table.member, ())]
     fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
@@ -271,13 +276,13 @@ async def _with_problems(client: Client, kind: Kind, report: Report) -> Report:
 
 
 def _problem_line(problem: Report) -> str:
-    return escape_controls(f"{problem['severity']}: {problem['cause']}; {problem['fix']}")
+    return escape_controls(f"{problem['severity']}: {readable(problem['cause'])}; {problem['fix']}")
 
 
 def _row(kind: Kind, row: Report) -> tuple[Any, ...]:
     own = (row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values())
     why = None if row["state"] == "cancelled" else row.get("why") or row["error"]
-    return row["id"], row["state"], *own, age(row["created_at"]), why
+    return row["id"], row["state"], *own, age(row["created_at"]), why and readable(why)
 
 
 def setup_lines(report: Report) -> list[str]:

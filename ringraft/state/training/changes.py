@@ -93,10 +93,21 @@ def settings_before(loop: LoopRecord, later: Sequence[RunChange]) -> dict[str, A
 
 def text_of(differences: Sequence[Difference], versions: tuple[int, int] | None = None) -> str:
     """Word a change, as in ``params.lr from 40 to 4000``."""
-    parts = [f"{one.name} from {_shown(one.old)} to {_shown(one.new)}" for one in differences]
+    parts = [_part(difference) for difference in differences]
     if versions is not None:
         parts.append(f"the code from version {versions[0]} to {versions[1]}")
     return ", ".join(parts)
+
+
+def _part(difference: Difference) -> str:
+    if difference.name == "trainer_plays":  # It is no setting, but follows from game.yaml.
+        return f"self-play from {'on to off' if difference.new else 'off to on'}"
+    return stored_text([difference])
+
+
+def stored_text(differences: Sequence[Difference]) -> str:
+    """Word a change for the state. Voters of every release must agree on this text."""
+    return ", ".join(f"{one.name} from {_shown(one.old)} to {_shown(one.new)}" for one in differences)
 
 
 def _shown(value: Any) -> str:

@@ -115,6 +115,11 @@ def window_within(tables: TrainingTables, key: str, size: WindowSize, max_lag: i
     return fresh_window(tables, dataset, _rules(tables, key, best, max_lag), size)
 
 
+def is_fresh(tables: TrainingTables, key: str, player: bytes, max_lag: int) -> bool:
+    """Return whether a training from the run's best model would get the games of this player."""
+    return player in _fresh_models(tables, key, tables.best_model(key), max_lag)
+
+
 def _fresh_models(tables: TrainingTables, key: str, model: bytes, max_lag: int) -> set[bytes]:
     return generations.fresh_models(tables, key, model, max_lag, has_state=_has_state(tables, key))
 

@@ -73,11 +73,16 @@ def is_in_lockstep(record: LoopRecord) -> bool:
     return not config_of(record).get("trainer_plays")
 
 
+def max_lag_of(tables: Tables, key: str) -> int | None:
+    """Return the ``max_lag`` of a run's unfinished loop, if it has one."""
+    bounds = (settings_of(loop).max_lag for loop in tables.loops.values() if loop.key == key and not loop.has_ended)
+    return next((max_lag for max_lag in bounds if max_lag is not None), None)
+
+
 def next_window(tables: Tables, key: str, size: WindowSize) -> Window:
     """Return a run's window of this size, within the ``max_lag`` of its unfinished loop."""
-    for loop in tables.loops.values():
-        if loop.key == key and not loop.has_ended and (max_lag := settings_of(loop).max_lag) is not None:
-            return window_within(tables, key, size, max_lag)
+    if (max_lag := max_lag_of(tables, key)) is not None:
+        return window_within(tables, key, size, max_lag)
     return window_of(tables, games_of(tables, key), size)
 
 
@@ -140,6 +145,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "config": record.key,
         "threshold": settings.threshold,
         "games": usage.games,
+        "unfinished_runs": [],
         "abandoned": abandoned_view(tables, record.key),
         "league": None if league is None else league_view(tables, record, league),
         "use": use_view(tables.datasets.get(record.key)),

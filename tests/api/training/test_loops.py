@@ -100,7 +100,11 @@ async def test_a_game_stands_for_its_unnamed_run_or_else_its_only_unfinished_loo
     assert (await act("cancel", "hex5"))["id"] == plain
     assert (await api.get("/loop/status?id=hex5&consistency=linearizable"))[1]["id"] == plain
     assert (await act("cancel", "hex5:deep"))["id"] == deep
-    assert (await act("cancel", "hex5"))["code"] == "already_final"
+    refusals = [await act("cancel", "hex5"), await act("pause", "hex5")]
+    refusals.append((await api.post("/loop/set", {"id": "hex5", "num_games": 6}))[1])
+    for refusal in refusals:
+        assert refusal["code"] == "already_final" and refusal["detail"].endswith("unfinished loop in hex5_2p:wide")
+    assert (await api.get("/loop/status?id=hex5"))[1]["unfinished_runs"] == ["hex5_2p:wide"]
     assert (await act("cancel", "hex5:wide"))["id"] == wide
     first, second = [await start(api, board_type="hex11", name=name, endless=True) for name in "ab"]
     refusal = (await act("cancel", "hex11"))["detail"]

@@ -4,12 +4,14 @@ import random
 
 import pytest
 
+from ringraft.cli.training.dataset import window_text
 from ringraft.state.training.datasets import count_usable, fresh_window
 from ringraft.state.training.exclusions import FreshFilter, filter_of
 from tests.api.training import test_rollback
 from tests.api.training.test_games import upload
 from tests.api.training.test_lag import KINDS, SIZES, Fleet, both_kinds, both_trainers
 from tests.api.training.test_rollback import GAME, KEY, TOY
+from tests.wording import Naming
 
 run = test_rollback.run
 
@@ -135,3 +137,25 @@ async def test_the_count_and_the_window_agree_with_the_items_over_many_pages(run
         assert count_usable(tables, dataset, rules, after_games, wanted=9999) == sum(is_usable[after_games:])
     window = fresh_window(tables, dataset, rules, (9999, 0, 0))
     assert (window.span.start.games, window.totals.games) == (is_usable.index(True), sum(is_usable))
+
+
+async def test_a_campaign_of_a_model_that_is_too_old_gets_a_warning_and_the_dataset_shows_the_bound(run):
+    async def warnings(generation):
+        config = TOY | {"model": f"toy@{generation}"}
+        created = await run.post("/campaigns", work_type="selfplay", config=config)
+        return [warning for warning in created["warnings"] if "max_lag" in warning]
+
+    fleet = Fleet(run, wins=1)
+    await fleet.start("endless", max_lag=1)
+    await fleet.until(4)
+    assert await warnings(1) == [Naming("max_lag=1", "none of", "leave out model")]
+    assert await warnings(4) == [Naming("max_lag=1", "only until")]
+    assert window_text(await run.get(f"/datasets/{KEY}")) == Naming("within max_lag=1", "too old")
+
+
+@pytest.mark.parametrize("boards", ["", "\nparams: {width: 1}\nboards: {a: {width: 1}, b: {width: 2}}"])
+async def test_a_campaign_of_self_play_gets_a_warning_if_the_game_has_none(run, tmp_path_factory, boards):
+    text = "name: own\ntrain: {command: [train, '{model}']}\nmatch: {command: [match, '{candidate}', '{opponent}']}"
+    await run.post("/games", **await upload(run.api.node, tmp_path_factory.mktemp("own"), text=text + boards))
+    created = await run.post("/campaigns", work_type="selfplay", config={"board_type": "own"}, item_units=2)
+    assert [warning for warning in created["warnings"] if "no selfplay" in warning]

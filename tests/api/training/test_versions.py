@@ -9,6 +9,7 @@ from ringraft.auth.principals import ADMIN
 from ringraft.cli.support.items import parse_pairs
 from ringraft.games import manifest
 from ringraft.state.model import Command
+from ringraft.training.history.changes import changes_view
 from ringraft.training.stages import resolve
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, ok
@@ -81,7 +82,8 @@ async def test_a_loop_whose_parameter_was_dropped_can_be_changed_resumed_and_con
     assert await run.add(**NO_RATE) == Naming(loop, "rate", "remove_params")
     await run.post("/loop/set", id=loop, budget=9, params={"depth": 4})
     assert (await run.status(loop))["params"] == {"rate": 5, "depth": 4}
-    assert (await run.api.post("/loop/set", {"id": loop, "params": {"rate": 6}}))[0] == 422
+    status, refusal, _ = await run.api.post("/loop/set", {"id": loop, "params": {"rate": 6}})
+    assert (status, refusal["detail"]) == (422, Naming("rate", "remove_params"))
     await run.post("/loop/resume", id=loop)
     assert await run.until_after(3, "training")
     await run.post("/loop/cancel", id=loop)
@@ -118,6 +120,8 @@ async def test_a_loop_follows_versions_without_and_with_selfplay(run, kind, wait
     await run.finish(training)
     assert (await run.until_after(5, "training"))["game_dataset"]["window"]["games"] >= 8
     assert {item["game"]["version"] for item in run.seen if item["work_type"] == "selfplay"} == {1}
+    texts = [change["text"] for change in changes_view(run.tables, KEY) if change["settings"]]
+    assert texts == ["self-play from on to off", "self-play from off to on"]
 
 
 async def test_waiting_selfplay_keeps_its_code_if_the_restored_version_has_none(run):

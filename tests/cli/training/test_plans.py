@@ -283,3 +283,23 @@ def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
 def test_csv_has_a_gates_interval_as_three_numbers(ruined, run_at):
     headings, row = run_at(ruined.address, "loop", "status", "l", "-o", "csv")[1].splitlines()
     assert "GATE ELO,GATE ELO LOW,GATE ELO HIGH" in headings and ",-470,-623,-318," in row
+
+
+@pytest.mark.parametrize(("state", "exit_code", "text"), [("cancelled", 0, "was already"), ("done", 1, "already done")])
+def test_cancelling_an_ended_loop_names_the_runs_that_go_on(node, run_at, state, exit_code, text):
+    report = {"id": "l", "state": state, "config": "toy_2p", "unfinished_runs": ["toy_2p:long"]}
+    node.answers["GET", "/loop/status"] = (200, report)
+    code, stdout, stderr = run_at(node.address, "loop", "cancel", "toy")
+    assert (code, stdout + stderr) == (exit_code, Naming(text, "toy_2p:long"))
+
+
+def test_a_status_spells_out_why_workers_refuse(node, run_at):
+    why = "none of the 1 registered workers can run it (refused 1 by gpu)"
+    node.answers["GET", "/loop/status"] = (200, {"id": "l", "state": "running", "why": why})
+    assert "1 without a suitable GPU" in " ".join(run_at(node.address, "loop", "status", "l")[1].split())
+
+
+def test_a_wait_ends_with_the_void_games_of_the_final_match(node, run_at):
+    final = {"wins": 0, "draws": 0, "losses": 3, "errors": 5}
+    node.answers["GET", "/loop/status"] = (200, {"state": "done", "history": [], "final": final})
+    assert "lost 3, and 5 games had no result" in run_at(node.address, *START, "--wait")[2]

@@ -12,7 +12,14 @@ from ringraft.state.cluster.decide import audit
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant, registered_name
-from ringraft.state.training.changes import CHANGES_SINCE, Difference, changes_of, given_settings, named_params, text_of
+from ringraft.state.training.changes import (
+    CHANGES_SINCE,
+    Difference,
+    changes_of,
+    given_settings,
+    named_params,
+    stored_text,
+)
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.records import LoopRecord, RunChange, RunChangesRecord, TrainingTables
@@ -48,7 +55,7 @@ def with_settings(
     if not found:
         return {}
     records = _recorded(tables, [loop.key], RunChange(at.wall_ms, by, loop.loop_id, msgpack.packb(found)))
-    return records | audit.with_loop_set(tables, by, f"{loop.loop_id}: {text_of(found)}", at)
+    return records | audit.with_loop_set(tables, by, f"{loop.loop_id}: {stored_text(found)}", at)
 
 
 def with_new_loop(tables: TrainingTables, loop: LoopRecord, at: EntryContext) -> Records:

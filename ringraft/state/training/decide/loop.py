@@ -111,7 +111,7 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
         return loop.answer("set")
     found = differences(tables, record, changes.given_settings(loop.record))
     loop.records |= with_settings(tables, record, found, op.by, at)
-    loop.emit("LOOP_CHANGED", settings=[one.view() for one in found], text=changes.text_of(found), by=op.by)
+    loop.emit("LOOP_CHANGED", settings=[one.view() for one in found], text=changes.stored_text(found), by=op.by)
     decision = loop.answer("set")
     if op.lifts_budget and stop_cause(record) is StopCause.BUDGET:
         decision.then = [ops.ControlLoop(op.loop_id, "resume", op.by)]
