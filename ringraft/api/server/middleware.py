@@ -150,7 +150,8 @@ class Middleware:
         if needs_leader and self._service.has_log:
             await self._service.wait_formed(call.end_s)
         if is_audited(route) and not call.is_forwarded:
-            await audit_request(call, route, call.request.path, call.body, self._service.node_id)
+            body = call.body if route.audit_fields is None else {**await route.audit_fields(call), **call.body}
+            await audit_request(call, route, call.request.path, body, self._service.node_id)
         reply = await self._answer(call, route)
         return reply if isinstance(reply, web.StreamResponse) else self._response(call, reply)
 

@@ -103,6 +103,8 @@ class Route:
     """The route serves a static file of the dashboard and is left out of the OpenAPI document."""
     path_fields: Mapping[str, Field] = field(default_factory=dict)
     doc: str = ""
+    audit_fields: Callable[[Call], Awaitable[Body]] | None = None
+    """Returns what the request's audit entry shows besides its body, if that only refers to its subject."""
 
     @property
     def pattern(self) -> str:

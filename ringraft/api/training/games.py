@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, cast
 
 from ringraft.api.games import game_catalog, variants
@@ -56,6 +57,8 @@ def _remove(body: Body, principal: Principal) -> Op:
     return RemoveGame(body["name"], principal.name)
 
 
+AUDITED_NAME_S = 5.0
+"""How long the audit entry of a new version waits for its bundle, which has the game's name."""
 ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
 RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(RESTORE))
 REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
@@ -66,11 +69,8 @@ async def add(call: Call) -> GameAdded:
 
     The leader reads game.yaml from the bundle itself, so the registered description matches what workers will run.
     """
-    sha256, auth = call.body["bundle"], call.node.settings.auth
-    if call.service.credentials.is_open and auth.approved_bundles_dir is not None:
-        why = await asyncio.to_thread(approval.refusal, auth.approved_bundles_dir, sha256)
-        if why is not None:
-            raise Problem("forbidden", why)
+    sha256 = call.body["bundle"]
+    await _require_approval(call, sha256)
     await at_leader(call)
     game = await _manifest(call, sha256)
     is_new = game.name not in call.node.replica.machine.tables.games
@@ -86,6 +86,33 @@ async def add(call: Call) -> GameAdded:
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
 
+async def _require_approval(call: Call, sha256: str) -> None:
+    """Raise Problem if a cluster without a secret takes only approved bundles, and this is none."""
+    auth = call.node.settings.auth
+    if call.service.credentials.is_open and auth.approved_bundles_dir is not None:
+        why = await asyncio.to_thread(approval.refusal, auth.approved_bundles_dir, sha256)
+        if why is not None:
+            raise Problem("forbidden", why)
+
+
+async def _audited_name(call: Call) -> Body:
+    """Return the name of the bundle's game for the audit log. Empty if it cannot be read, which ``add`` reports."""
+    sha256 = call.body["bundle"]
+    with suppress(Problem, TimeoutError, TransferFailed, StoreError, BundleError, manifest.ManifestError):
+        await _require_approval(call, sha256)
+        async with asyncio.timeout(min(AUDITED_NAME_S, call.left_s() / 2)):
+            return {"name": (await _read_manifest(call, sha256)).name}
+    return {}
+
+
+async def _read_manifest(call: Call, sha256: str) -> manifest.Manifest:
+    """Fetch a bundle and return its game.yaml. Raises TransferFailed, StoreError, BundleError, ManifestError."""
+    await call.node.transfers.fetch(sha256)
+    path = call.node.files.store.path(sha256)
+    data = await asyncio.to_thread(read_member, path, manifest.FILE_NAME, manifest.BYTES_MAX)
+    return await asyncio.to_thread(manifest.parse, data)
+
+
 def _check_work(tables: Tables, version: GameRecord) -> list[str]:
     """Return the warnings for the game's loops, campaigns and schedules. Raises Problem if one cannot follow."""
     verdict = check_version(tables, version)
@@ -99,10 +126,7 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
     node = call.node
     try:
         async with asyncio.timeout_at(call.end_s):
-            await node.transfers.fetch(sha256)
-            path = node.files.store.path(sha256)
-            data = await asyncio.to_thread(read_member, path, manifest.FILE_NAME, manifest.BYTES_MAX)
-            game = await asyncio.to_thread(manifest.parse, data)
+            game = await _read_manifest(call, sha256)
             _require_upgraded_voters(call, registration(game, sha256, call.principal))
             await node.transfers.deliver(sha256)
     except TimeoutError:
@@ -334,7 +358,7 @@ def routes() -> list[Route]:
         Route("POST", "/games", add, (Role.DEVELOPER,), "Register a game, or a new version of it", "training",
               answers=[Answer(200, "The game is registered. New items use this version.", GameAdded)],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True, body=ADD,
-              body_example={"bundle": "0f" * 32},
+              body_example={"bundle": "0f" * 32}, audit_fields=_audited_name,
               doc="The bundle is a file in the content store with `game.yaml` at its top. `ringraft game add` packs, "
                   "uploads and registers a directory. Refused while a loop, campaign or schedule could not run on it."),
         Route("GET", "/games", games, (Role.READER,), "List registered and built-in games", "training",

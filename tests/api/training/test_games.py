@@ -117,6 +117,7 @@ async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audi
         ("developer:ci", "POST /games/mine/remove"),
         ("developer:ci", "POST /games"),
     ]
+    assert '"name": "mine"' in rows[1]["detail"] and body["bundle"] in rows[1]["detail"]
 
 
 async def test_an_earlier_version_is_listed_and_restored_for_a_running_loop(cluster, api, tmp_path):
