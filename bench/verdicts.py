@@ -1,6 +1,6 @@
 """Checks the ratings and the verdict against known strengths, with the product's own rules. Only games are simulated.
 
-    python -m bench.verdicts                       ten worlds, in most of which Elo does not add up; about 3 minutes
+    python -m bench.verdicts                       ten worlds, in most of which Elo does not add up; about 4 minutes
     python -m bench.verdicts --only bonus --runs 20
     python -m bench.verdicts --planners --generations 20   loops and campaigns through their planners, where Elo holds
     python -m bench.verdicts --tables --generations 20     2, 3 and 4 players, with unequal seats, ties and void games

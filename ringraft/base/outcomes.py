@@ -98,6 +98,8 @@ def match_lines(match: Mapping[str, Any]) -> list[str]:
     sides = " against ".join(
         f"{name} (generation {number})" for name, number in zip(match["names"], match["generations"], strict=True)
     )
+    if len(set(match["names"])) == 1:
+        sides = " against ".join(f"generation {number}" for number in match["generations"])
     if (verdict := match["verdict"]) is None:
         lines = [f"Match of {sides}: {match['state']}, {match['games']} of {match['num_games']} games."]
     else:

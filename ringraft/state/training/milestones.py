@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from typing import Final
 
 from ringraft.state.model import NewItem
@@ -25,12 +24,14 @@ from ringraft.state.training.results import RATING_PART
 MILESTONES_SINCE: Final = 11
 MILESTONE_PART: Final = f"milestone.{RATING_PART}"
 """As in ``loop-3f9c.g6.milestone.rating.1.0``. Earlier releases take such items for rating games."""
-ID_PATTERNS: Final = (f"*.{MILESTONE_PART}.*", "loop*.final.*")
-"""The ids of a milestone's items, for ``fnmatch`` and SQLite's GLOB. A loop's final match is a part of its last one."""
+FINAL_PART: Final = "final"
+"""Marks a loop's final match, which is a part of its last milestone."""
 
 
 def is_of_milestone(work_id: str) -> bool:
-    return any(fnmatchcase(work_id.lower(), pattern) for pattern in ID_PATTERNS)
+    """``result_table`` asks the same in SQL."""
+    name = work_id.lower()
+    return f".{MILESTONE_PART}." in name or (name.startswith("loop") and f".{FINAL_PART}." in name)
 
 
 def last_of(tables: TrainingTables, key: str) -> LastMilestone | None:

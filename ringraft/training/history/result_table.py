@@ -24,7 +24,7 @@ from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
-from ringraft.state.training.milestones import ID_PATTERNS
+from ringraft.state.training.milestones import FINAL_PART, MILESTONE_PART
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.ratings.sums import Summed
@@ -81,7 +81,7 @@ _SELECT: Final = (
     "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
     f"is_gate, game_result.id, shared, void {_JOINED} {_DETAIL}"
 )
-_IS_OF_MILESTONE: Final = " OR ".join(f"key GLOB '{pattern}'" for pattern in ID_PATTERNS)
+_IS_OF_MILESTONE: Final = f"key GLOB '*.{MILESTONE_PART}.*' OR key GLOB 'loop*.{FINAL_PART}.*'"
 _OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
 
 

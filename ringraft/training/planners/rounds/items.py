@@ -7,6 +7,7 @@ from typing import Any
 
 from ringraft.state.model import Purpose
 from ringraft.state.training.lag import choose_player
+from ringraft.state.training.milestones import FINAL_PART
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.gate import make_checks
 from ringraft.training.planners.judging import Item, Judge
@@ -97,7 +98,7 @@ class Items:
         return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
 
     def make_final_match(self, best: str, first: str) -> list[Item]:
-        return self._make_match(self._repeated("final"), (best, first), self.loop.settings.final_games)
+        return self._make_match(self._repeated(FINAL_PART), (best, first), self.loop.settings.final_games)
 
     def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
         items = self.loop.judge.match(part, players, range(games), self._seed(part))
