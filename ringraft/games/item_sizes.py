@@ -19,7 +19,7 @@ from ringraft.state.training.declaration import Declaration
 BATCHES_PER_ITEM: Final = 12
 """An item has this many times ``parallel_games``. With 8, the small network of ``bench.engine`` loses a tenth."""
 ITEMS_PER_GENERATION: Final = 8
-"""A generation has this many full items by default. Its matches then take about 3% of the time."""
+"""A generation has this many full items by default. Its matches then take under 5% of the time."""
 
 
 def item_games(parallel_games: int | None) -> int:

@@ -4,6 +4,7 @@ import pytest
 
 from ringraft.scheduling import claims, hangs
 from ringraft.state.commands import Claim
+from ringraft.state.training.milestones import MILESTONE_PART
 from ringraft.training.history.loops import settings_of
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control
@@ -56,6 +57,14 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
     assert run.sizes("gate", 3) == [40]
     assert run.sizes("rating", 3) == [400]
     assert run.of_purpose("train")[0]["game_dataset"]["window"]["games"] == GENERATION
+
+
+@both_kinds
+async def test_a_milestone_has_one_item_for_each_opponent(run, kind):
+    await run.post("/loop/start", **TOY, **kind)
+    await run.until_after(5, "evaluation")
+    games = [item["config"]["num_games"] for item in run.seen if MILESTONE_PART in item["work_id"]]
+    assert sorted(games) == [200, 200, 400, 800]
 
 
 @both_kinds
