@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.progress import track
 
 from bench.verdicts import ANCHOR, ANCHOR_ELO, FIRST_ELO, Case, Run
+from ringraft.state.training.milestones import is_of_milestone
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.fit import rate_sums
@@ -51,7 +52,8 @@ class WatchedRun(Run):
         return model
 
     def _play(self, work_id: str, config: Mapping[str, Any]) -> dict[str, int]:
-        if abs(self.lead(config["candidate"], config["opponent"])) > decline.DISTANT_ELO:
+        is_distant = abs(self.lead(config["candidate"], config["opponent"])) > decline.DISTANT_ELO
+        if is_distant and not is_of_milestone(work_id):
             self.distant_games += config["num_games"]
         return super()._play(work_id, config)
 

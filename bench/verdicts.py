@@ -249,7 +249,8 @@ class Outcome:
 def simulate(case: Case, seed: int) -> Outcome:
     run, first_yes, was_uneven = Run(case, seed), None, False
     for generation in run.generations():
-        is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0
+        is_after_milestone = run.last_milestone is not None and generation - run.last_milestone[0] in (0, 1)
+        is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0 or is_after_milestone
         if generation == case.generations or (is_due and first_yes is None):
             ratings = rate_sums(run.sums, {ANCHOR: ANCHOR_ELO})
             shown = verdict(ratings, Models(run.models[:generation], run.best, run.bests, is_training=True))

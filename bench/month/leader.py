@@ -165,7 +165,11 @@ class Leader:
         line = replace(with_bests(line, tables, key), is_training=self.loop.state == ACTIVE)
         if self.loop.state == ACTIVE and (found := strength_in(tables, key, line)) is not None:
             self.do(ops.NoteStrength(key, generations.ancestry_of(tables, key).choices, found))
+        choices = generations.ancestry_of(tables, key).choices
         self.control()
+        if generations.ancestry_of(tables, key).choices != choices:
+            self._of_ratings = []  # The line is from before a rollback.
+            return
         self._of_ratings = asyncio.run(strength.of_ratings(tables, _VerdictOf(line)))
 
     def notify(self) -> None:

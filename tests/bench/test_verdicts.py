@@ -65,5 +65,5 @@ def test_a_long_run_plays_near_and_far_opponents_from_a_short_list():
     list(run.generations())
     assert len(run.earlier) <= 11 and run.earlier[0][1] == run.models[0]
     number = {model: place for place, model in enumerate(run.models)}
-    pairs = (contest.agents for contest in run.pool.contests() if "random" not in contest.agents)
+    pairs = (contest.agents for contest in run.sums.contests() if "random" not in contest.agents)
     assert {abs(number[one] - number[other]).bit_length() for one, other in pairs} >= set(range(1, 10))
