@@ -120,7 +120,8 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
         await page.go(f"#/{path}")
         await page.shows(card, "Collapse check")
         assert set(await page.column(f"{card} .badge")) == set(await page.column(f"{card} .badge.red")) == {"Collapsed"}
-        assert all(elo.startswith("\N{MINUS SIGN}") for elo in await page.column(f"{card} td b"))
+        elos = [elo.removeprefix("at most ") for elo in await page.column(f"{card} td b")]
+        assert all(elo.startswith("\N{MINUS SIGN}") for elo in elos)
         assert "Against Generation" in (text := await page.text(card)) and not re.search("[0-9a-f]{64}", text)
         async for _ in each_look(page, tmp_path / path.partition("/")[0]):
             assert await boxes(page, f"{card} .track .green") == []
