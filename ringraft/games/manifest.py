@@ -38,6 +38,7 @@ from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.item_sizes import BATCHES_PER_ITEM, item_games
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
+from ringraft.games.points import DEALS_MAX, HOW_TO, SIDES, Rounds
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.state.training.boards import BOARD_SEPARATOR
@@ -66,6 +67,7 @@ TOTALS: Final = ("total_games", "total_rows")
 PATTERNS_MAX: Final = 64
 SIMULATIONS: Final = {role: f"{role}_simulations" for role in ("candidate", "opponent", "agents")}
 """For each placeholder of a match's players, the one that has their search budgets."""
+_OF_OTHER_SEATS: Final = frozenset({"opponent", "agents", SIMULATIONS["opponent"], SIMULATIONS["agents"]})
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE),
@@ -142,6 +144,9 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
         "simulations": Field(
             _PARAMETER, "The parameter with a player's search budget, which `MODEL@800` overrides for one player."
         ),
+        "deals_per_round": Field(
+            Integer(1, DEALS_MAX), "In a game for points or of one player, the deals of one round. Default: 1."
+        ),
     },
     "tune": {
         "weights": Field(
@@ -169,11 +174,12 @@ GAME: Final = Object(
             fix="write a line such as 'name: my_game'",
         ),
         "players": Field(
-            Array(Integer(PLAYERS_MIN, PLAYERS_MAX), VALUES_MAX, 1),
-            f"A number of players from {PLAYERS_MIN} to {PLAYERS_MAX}, or a list whose first entry is the usual one. "
+            Array(Integer(1, PLAYERS_MAX), VALUES_MAX, 1),
+            f"A number of players or teams from 1 to {PLAYERS_MAX}, or a list whose first entry is the usual one. "
             f"Default: {PLAYERS_DEFAULT}.",
-            fix="write 2, or a list such as [2, 3, 4]",
+            fix=f"write 2, or a list such as [2, 3, 4]; for teams and other kinds of games, see {HOW_TO}",
         ),
+        "points": Field(Boolean(), "With true, the game is played for points, and not for first place."),
         "setup": Field(
             Anything(), "A command without placeholders that runs once on each worker, in the game's directory."
         ),
@@ -276,7 +282,7 @@ class Manifest:
 
     name: str
     players: tuple[int, ...]
-    """The supported numbers of players. The first is the default."""
+    """The supported numbers of players. The first is the default. A game with ``rounds`` has two sides here."""
     setup: tuple[str, ...] | None
     env: Mapping[str, str]
     params: Mapping[str, Any]
@@ -299,6 +305,8 @@ class Manifest:
     """By name. The first is the default."""
     board: str = ""
     """The board whose values ``params`` has, after ``on_board``."""
+    rounds: Rounds | None = None
+    """Set for a game that is played for points, or by one player."""
 
     @property
     def board_type(self) -> str:
@@ -374,6 +382,7 @@ def declaration_of(game: Manifest) -> Declaration:
         weights=tune.weights if tune else None,
         parallel_games=game.parallel_games,
         item_games={stage: item_games(games) for stage, games in game.parallel_games.items()},
+        seats=game.rounds.seats if game.rounds else 0,
     )
 
 
@@ -410,9 +419,11 @@ def parse(data: bytes) -> Manifest:
     if faults:
         raise ManifestError([f"{FILE_NAME}: {field}: {message}" for field, message in faults[:FAULTS_MAX]])
     players = tuple(dict.fromkeys(fields.get("players", [PLAYERS_DEFAULT])))
+    rounds = Rounds(players[0], fields.get("match", {}).get("deals_per_round", 1)) if _has_rounds(fields) else None
     return Manifest(
         name=fields["name"],
-        players=players,
+        players=(SIDES,) if rounds else players,
+        rounds=rounds,
         setup=_command(fields["setup"]) if "setup" in fields else None,
         env=fields.get("env", {}),
         params={name: parameter_value(value) for name, value in fields.get("params", {}).items()},
@@ -428,6 +439,10 @@ def parse(data: bytes) -> Manifest:
     )
 
 
+def _has_rounds(game: Mapping[str, Any]) -> bool:
+    return game.get("points") is True or game.get("players") == [1]
+
+
 def _board(values: Mapping[str, Value]) -> Board:
     return Board(
         params={name: parameter_value(value) for name, value in values.items()},
@@ -438,6 +453,8 @@ def _board(values: Mapping[str, Value]) -> Board:
 def _features(root: Mapping[str, Value], game: Mapping[str, Any]) -> Iterator[str]:
     """Yield the fields and placeholders that a valid game.yaml uses. ``root`` also has the fields that are empty."""
     yield from root
+    if _has_rounds(game):
+        yield "points"
     for section in ("loop", *PLACEHOLDERS):
         yield from (f"{section}.{name}" for name in _map_at(root, section))
     for stage in PLACEHOLDERS.keys() & game.keys():
@@ -452,6 +469,8 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         # A state makes trainings wait for each other, so a warm command too must ask for it.
         offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
         if name in LEAGUE_STAGES and not fields.get("opponent"):
+            offered.remove("opponent")
+        if name == "match" and max(players) == 1:
             offered.remove("opponent")
         unasked = (field for role, field in SIMULATIONS.items() if role not in offered or "simulations" not in fields)
         placeholders |= offered - set(unasked)
@@ -530,8 +549,9 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     yield from _board_faults(game)
     yield from _league_faults(game)
+    yield from ((name, f"{fault}; see {HOW_TO}") for name, fault in _rounds_faults(game))
     params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
-    yield from _simulations_faults(_map_at(game, "match"), params)
+    yield from _simulations_faults(_map_at(game, "match"), params, is_solo=game.get("players") == [1])
     patterns = _map_at(game, "selfplay").get("data")
     for pattern in patterns if isinstance(patterns, list) else ():
         if isinstance(pattern, str) and (fault := _pattern_fault(pattern)):
@@ -584,11 +604,32 @@ def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
 
 
-def _simulations_faults(match: Mapping[str, Any], params: Collection[str]) -> Iterator[tuple[str, str]]:
+def _rounds_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    players, match = game.get("players"), _map_at(game, "match")
+    if isinstance(players, list) and len(players) > 1 and (1 in players or game.get("points") is True):
+        yield "players", f"is {shown(players)}, but a game for points or of one player has one number; add a game for each"
+    elif "deals_per_round" in match and not _has_rounds(game):
+        yield "match.deals_per_round", "has no effect without 'points: true' or 'players: 1'"
+    if players == [1]:
+        if game.get("points") is False:
+            yield "points", "is false, but a game of one player is always played for its score; leave it out"
+        for name in sorted((_named_placeholders(match) or set()) & _OF_OTHER_SEATS):
+            yield "match.command", f"has {{{name}}}, but a match of one player plays only {{candidate}}; leave it out"
+
+
+def _named_placeholders(stage: Mapping[str, Any]) -> set[str] | None:
+    """Return None if the command has a fault of its own."""
     try:
-        used = {name for argument in _command(match.get("command", "true")) for name in commands.placeholders(argument)}
+        return {name for argument in _command(stage.get("command", "true")) for name in commands.placeholders(argument)}
     except ValueError:
-        return  # The command has a fault of its own.
+        return None
+
+
+def _simulations_faults(
+    match: Mapping[str, Any], params: Collection[str], *, is_solo: bool
+) -> Iterator[tuple[str, str]]:
+    if (used := _named_placeholders(match)) is None:
+        return
     parameter = match.get("simulations")
     if parameter is None:
         for name in sorted(used.intersection(SIMULATIONS.values())):
@@ -596,7 +637,7 @@ def _simulations_faults(match: Mapping[str, Any], params: Collection[str]) -> It
     elif isinstance(parameter, str) and parameter not in params:
         yield "match.simulations", f"is {shown(parameter)}; write the name of a parameter that is declared under params"
     elif match.get("warm") is not True:
-        roles = ("agents",) if "agents" in used else ("candidate", "opponent")
+        roles = ["agents"] if "agents" in used else ["candidate"] if is_solo else ["candidate", "opponent"]
         if missing := [f"{{{SIMULATIONS[role]}}}" for role in roles if SIMULATIONS[role] not in used]:
             yield "match.simulations", f"has no effect; add {' and '.join(missing)} to match.command"
         if "agents" not in used and SIMULATIONS["agents"] in used:
@@ -604,10 +645,8 @@ def _simulations_faults(match: Mapping[str, Any], params: Collection[str]) -> It
 
 
 def _names_opponent(stage: Mapping[str, Any]) -> bool:
-    try:
-        return any("opponent" in commands.placeholders(argument) for argument in _command(stage.get("command", "true")))
-    except ValueError:
-        return True  # The command has a fault of its own.
+    used = _named_placeholders(stage)
+    return used is None or "opponent" in used
 
 
 def data_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:

@@ -304,6 +304,8 @@ class Game(TypedDict):
     source: str
     """``bundle`` or ``built_in``."""
     players: list[int]
+    seats: NotRequired[int | None]
+    """In a game for points or of one player, the players of one game. ``players`` then has the two sides of a round."""
     stages: list[str]
     agents: list[str]
     params: Json

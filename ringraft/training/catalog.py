@@ -121,7 +121,8 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
     players, params = config.get("num_players"), config.get("params") or {}
     if game.players and players is not None and players not in game.players:
         counts = " or ".join(map(str, game.players))
-        faults.append(Fault(f"{at}/num_players", f"is {players}, but {game.name} is for {counts} players"))
+        why = "plays rounds between two sides; leave it out" if game.seats else f"is for {counts} players"
+        faults.append(Fault(f"{at}/num_players", f"is {players}, but {game.name} {why}"))
     faults += [Fault(f"{at}/params", why) for why in game.params_faults(players, params)]
     if "opponent" in config and any(each in OPPONENT_TYPES and each not in game.opponent_types for each in work_types):
         faults.append(Fault(f"{at}/opponent", f"has no effect in {game.name}: {NO_OPPONENT}"))

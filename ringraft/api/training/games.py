@@ -339,6 +339,7 @@ def _view(tables: Tables, known: Description) -> Game:
         "name": known.name,
         "source": known.source,
         "players": list(known.players),
+        "seats": known.seats or None,
         "stages": list(known.stages),
         "agents": list(known.agents),
         "params": dict(known.params),

@@ -30,7 +30,7 @@ GAMES: Final = Rows(
     {
         "NAME": "name",
         "SOURCE": "source",
-        "PLAYERS": lambda row: ",".join(map(str, row["players"])),
+        "PLAYERS": lambda row: str(row.get("seats") or ",".join(map(str, row["players"]))),
         "BOARDS~": lambda row: ",".join(row.get("boards", ())),
         "STAGES~": lambda row: ",".join(row["stages"]),
         "VERSION#": "version",

@@ -50,6 +50,8 @@ class Declaration:
     """The games that ``selfplay`` and ``match`` play at once. A stage that does not say is left out."""
     item_games: Mapping[str, int] = field(default_factory=dict)
     """The games of a full item of those stages. It is stored, so that ``apply`` does not depend on the rule."""
+    seats: int = 0
+    """In a game for points or of one player, the players of one game. ``players`` then has the two sides of a round."""
 
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""

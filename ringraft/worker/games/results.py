@@ -22,7 +22,7 @@ from ringraft.base.filenames import safe_name
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
-from ringraft.games import repeats
+from ringraft.games import points, repeats
 from ringraft.games.manifest import data_matcher
 from ringraft.state.training.match_counts import COUNTS, read_shared
 from ringraft.state.training.results import VIEWER_FILE
@@ -38,7 +38,7 @@ NAMES_SHOWN: Final = 5
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
     *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
-    "window_share", UNREAD_INPUTS,
+    "window_share", points.FIELD, UNREAD_INPUTS,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -152,6 +152,8 @@ class Run:
         add a ``warning``. So does an optional key that cannot be used, which an older program may mean otherwise.
         """
         expected = 'the candidate\'s games as whole numbers, such as {"wins": 3, "draws": 0, "losses": 1}'
+        if "scores" in self.optional():
+            expected += f" (scores need 'points: true' or 'players: 1'; see {points.HOW_TO})"
         result = self._required(COUNTS, expected)
         counts: dict[str, int] = {}
         for key in COUNTS:
@@ -195,11 +197,22 @@ class Run:
             f"one number for each of the {seats} seats, such as {json.dumps({'points': [1] + [0] * (seats - 1)})}"
         )
         result = self._required(("points",), expected)
-        points = result["points"]
-        if not isinstance(points, list) or len(points) != seats or not all(map(_is_number, points)):
-            raise self._wrong(f"reported points = {shown(points)}", expected)
+        given = result["points"]
+        if not isinstance(given, list) or len(given) != seats or not all(map(_is_number, given)):
+            raise self._wrong(f"reported points = {shown(given)}", expected)
         # An evaluation of several such games keeps the last one's result, and one game cannot count the distinct ones.
-        return {key: value for key, value in result.items() if key != "distinct"} | {"points": winners_share(points)}
+        return {key: value for key, value in result.items() if key != "distinct"} | {"points": winners_share(given)}
+
+    def scores(self, key: str, count: int, of_what: str) -> list[float | None]:
+        """Validate the ``count`` numbers under ``key`` in a game for points, and return them. None is a void game."""
+        expected = (
+            f'{{"{key}": […]}} with a number for each of the {count} {of_what}, '
+            f"up to {points.POINTS_MAX:.0e} in size; see {points.HOW_TO}"
+        )
+        given = self._required((key,), expected)[key]
+        if not isinstance(given, list) or len(given) != count or not all(map(_is_score, given)):
+            raise self._wrong(f"reported {key} = {shown(given)}", expected)
+        return given
 
     def fitness(self) -> dict[str, Any]:
         """Validate a tune run, and return its result with ``fitness`` as a float."""
@@ -310,6 +323,10 @@ def _some(files: Sequence[str]) -> str:
 
 def _is_number(value: Any) -> bool:
     return type(value) in (int, float) and abs(value) <= sys.float_info.max
+
+
+def _is_score(value: Any) -> bool:
+    return value is None or (_is_number(value) and abs(value) <= points.POINTS_MAX)
 
 
 def _count(value: Any) -> int | None:

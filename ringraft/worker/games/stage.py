@@ -10,16 +10,16 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import accumulate
+from itertools import accumulate, product
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import command, manifest
+from ringraft.games import command, manifest, points
 from ringraft.games.description import why_fixed
 from ringraft.games.manifest import FILE_NAME, SIMULATIONS, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
@@ -157,6 +157,11 @@ class _Item:
         return self.game.stages[self.name]
 
     @property
+    def seats(self) -> int:
+        """The players of one game. In a game for points, ``players`` counts the sides."""
+        return self.game.rounds.seats if self.game.rounds else self.players
+
+    @property
     def num_games(self) -> int:
         return int(self.config.get("num_games", DEFAULT_GAMES.get(self.task.work_type, 1)))
 
@@ -237,7 +242,8 @@ class _Item:
     def match_players(self, candidate: str, opponent: str, seats: Sequence[str] = ()) -> dict[str, str | Sequence[str]]:
         """The values of the placeholders for a match's agents."""
         values: dict[str, str | Sequence[str]] = {}
-        for role, name in (("candidate", candidate), ("opponent", opponent)):
+        roles = {"candidate": candidate} if self.seats == 1 else {"candidate": candidate, "opponent": opponent}
+        for role, name in roles.items():
             values[role] = self.player(name)
             if self.stage.simulations:
                 values[SIMULATIONS[role]] = self.simulations(name)
@@ -251,7 +257,7 @@ class _Item:
         """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
         overrides = self.config.get("params", {})
-        common = {"num_games": self.num_games, "num_players": self.players, "seed": self.seed, "out": str(out)}
+        common = {"num_games": self.num_games, "num_players": self.seats, "seed": self.seed, "out": str(out)}
         common["metrics"] = str((self.run_dir / METRICS_FILE).absolute())
         common |= {f"params.{name}": value for name, value in {**self.game.spelled_params, **overrides}.items()}
         arguments = command.fill(self.stage.command, {**{key: _text(each) for key, each in common.items()}, **values})
@@ -278,6 +284,15 @@ class _Item:
         numbers = {"num_games": str(games), "first_game": str(self.first_game)}
         run = yield from self.call({**self.match_players(candidate, opponent), **numbers})
         return run.counts(games if "num_games" in self.stage.placeholders else None, self.players)
+
+    @contextlib.contextmanager
+    def own_out(self, name: str) -> Iterator[Path]:
+        """Provide a directory for one of several runs, so that they do not overwrite each other's files."""
+        out = self.task.output_dir / name
+        out.mkdir()
+        yield out
+        with contextlib.suppress(OSError):
+            out.rmdir()
 
     def game_of(self, seats: Sequence[str], number: int, out: Path | None = None) -> Steps[Run]:
         """Play the game with this number, with a match command that takes the agents of all seats as ``{agents}``."""
@@ -382,7 +397,9 @@ def _fitting(files: Sequence[Path], note: Note, *, may_cut: bool) -> list[Path]:
 def _evaluation(item: _Item) -> Result:
     names = {key: item.config[key] for key in ("candidate", "opponent")}
     candidate, opponent = names.values()
-    if "agents" in item.stage.placeholders:
+    if item.game.rounds:
+        result = yield from _play_rounds(item, item.game.rounds, (candidate, opponent), item.num_games)
+    elif "agents" in item.stage.placeholders:
         result = yield from _rotate_seats(item, candidate, opponent)
     else:
         result = yield from item.match(candidate, opponent, item.num_games)
@@ -396,32 +413,75 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
     for number in range(item.first_game, item.first_game + item.num_games):
         own_seat = number % item.players
         seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
-        out = item.task.output_dir / f"game-{number}"  # So that games do not overwrite each other's files.
-        out.mkdir()
-        run = yield from item.game_of(seats, number, out)
-        if run.is_void():
-            shares.append(None)
-        else:
-            result = run.points(item.players)
-            shares.append(result.pop("points")[own_seat])
-        with contextlib.suppress(OSError):
-            out.rmdir()
+        with item.own_out(f"game-{number}") as out:
+            run = yield from item.game_of(seats, number, out)
+            if run.is_void():
+                shares.append(None)
+            else:
+                result = run.points(item.players)
+                shares.append(result.pop("points")[own_seat])
         item.task.progress({"games": len(shares), "of": item.num_games})
     others = {key: value for key, value in result.items() if key not in ("shared", "void")}
     return others | count_places(shares, item.players) | {"errors": shares.count(None)}
+
+
+def _play_rounds(item: _Item, rounds: points.Rounds, sides: Sequence[str], count: int) -> Result:
+    """Play ``count`` rounds of a game for points, and reduce them to a result between the two sides."""
+    own: list[float | None] = []
+    others: list[float | None] = []
+    total, has_agents = count * rounds.games, "agents" in item.stage.placeholders
+    size = rounds.seats if has_agents else points.CALL_GAMES_MAX - points.CALL_GAMES_MAX % rounds.games
+    for at in range(0, total, size):
+        first = item.first_game * rounds.games + at
+        games, seed = range(first, first + min(size, total - at)), _derived(item.seed, at)
+        candidate, opponent = yield from (_play_deal if has_agents else _play_sides)(item, sides, games, seed)
+        own += candidate
+        others += opponent
+        item.task.progress({"games": len(own) // rounds.games, "of": count})
+    starts = range(0, total, rounds.games)
+    return points.result_of((own[at : at + rounds.games], others[at : at + rounds.games]) for at in starts)
+
+
+def _play_sides(item: _Item, sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
+    """Return each side's scores in the same ``games``, from one run of the command with that side as the candidate."""
+    numbers = {"num_games": str(len(games)), "first_game": str(games.start), "seed": str(seed)}
+    scores: list[points.Scores] = []
+    for side, role in enumerate(("candidate", "opponent")):
+        with item.own_out(f"{role}-{games.start}") as out:
+            run = yield from item.call(item.match_players(sides[side], sides[1 - side]) | numbers, out)
+            scores.append(run.scores("scores", len(games), "games"))
+    return scores
+
+
+def _play_deal(item: _Item, sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
+    """Return each side's points from each seat of one deal. With two seats, both sides have them in the same games."""
+    by_seating: dict[tuple[int, ...], points.Scores] = {}
+    scores: list[list[float | None]] = [[], []]
+    for side, (own_seat, number) in product(range(points.SIDES), enumerate(games)):
+        seating = tuple(side if seat == own_seat else 1 - side for seat in range(item.seats))
+        if seating not in by_seating:
+            players = item.match_players(sides[side], sides[1 - side], [sides[each] for each in seating])
+            numbers = {"num_games": "1", "first_game": str(number), "seed": str(seed)}
+            with item.own_out(f"{('candidate', 'opponent')[side]}-{number}") as out:
+                run = yield from item.call(players | numbers, out)
+                void: points.Scores = [None] * item.seats
+                by_seating[seating] = void if run.is_void() else run.scores("points", item.seats, "seats")
+        scores[side].append(by_seating[seating][own_seat])
+    return [*scores]
 
 
 def _tournament(item: _Item) -> Result:
     names = list(item.config["seats"])
     if len(names) != item.players:
         raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
-    if "agents" in item.stage.placeholders:
+    rounds = item.game.rounds
+    if "agents" in item.stage.placeholders and not rounds:
         run = yield from item.game_of(names, item.first_game)
         if run.is_void():
             raise WrongResult(VOID_MATCH)
         result = run.points(item.players)
     elif len(names) == 2:
-        result = yield from item.match(names[0], names[1], 1)
+        result = yield from (_play_rounds(item, rounds, names, 1) if rounds else item.match(names[0], names[1], 1))
         if not result["games"]:
             raise WrongResult(VOID_MATCH)
         result["points"] = winners_share([result["wins"], result["losses"]])
