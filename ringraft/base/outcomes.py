@@ -65,6 +65,14 @@ def unfinished_text(runs: Sequence[str]) -> str:
     return f"; the game still has an unfinished loop in {', '.join(runs[:RUNS_SHOWN])}{more}"
 
 
+def mean_text(mean: Mapping[str, Any]) -> str:
+    """Mean points with their interval, as in ``54.2 (48.1 to 60.3)``."""
+    value, low, high = (
+        f"{mean[part]:,.0f}" if abs(mean[part]) >= 100 else f"{mean[part]:.3g}" for part in ("value", "low", "high")
+    )
+    return f"{value} ({low} to {high})"
+
+
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
     gain = None if verdict.get("fall") else verdict["gain"]

@@ -607,7 +607,10 @@ def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 def _rounds_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     players, match = game.get("players"), _map_at(game, "match")
     if isinstance(players, list) and len(players) > 1 and (1 in players or game.get("points") is True):
-        yield "players", f"is {shown(players)}, but a game for points or of one player has one number; add a game for each"
+        yield (
+            "players",
+            f"is {shown(players)}, but a game for points or of one player has one number; add a game for each",
+        )
     elif "deals_per_round" in match and not _has_rounds(game):
         yield "match.deals_per_round", "has no effect without 'points: true' or 'players: 1'"
     if players == [1]:

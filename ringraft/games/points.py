@@ -53,6 +53,11 @@ class Sums:
     def of(cls, values: Sequence[float]) -> Sums:
         return cls(len(values), math.fsum(values), math.fsum(value * value for value in values))
 
+    @property
+    def variance(self) -> float:
+        """That of the sample. It is 0 for fewer than two values."""
+        return max(0.0, self.squares - self.total**2 / self.count) / (self.count - 1) if self.count > 1 else 0.0
+
     def __add__(self, other: Sums) -> Sums:
         return Sums(self.count + other.count, self.total + other.total, self.squares + other.squares)
 

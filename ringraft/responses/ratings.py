@@ -176,6 +176,14 @@ class Interval(TypedDict):
     high: float
 
 
+class MatchPoints(TypedDict):
+    """The mean points per game of both sides, and their difference on the same deals."""
+
+    candidate: Interval
+    opponent: Interval
+    lead: Interval
+
+
 class Words(TypedDict):
     answer: str
     """A few words."""

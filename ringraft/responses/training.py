@@ -4,7 +4,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Json, Time, Traffic
 from ringraft.responses.play import GamesLag
-from ringraft.responses.ratings import Interval
+from ringraft.responses.ratings import Interval, MatchPoints
 
 
 class EarlierModel(TypedDict):
@@ -410,6 +410,7 @@ class Opponent(Score):
     elo: Interval | None
     llr: float
     bounds: list[float]
+    points: NotRequired[MatchPoints]
 
 
 class NamedAgents(TypedDict, total=False):

@@ -45,7 +45,7 @@ def results(name, num_games, **params):
     return {step.name: step.result for step in report.steps}
 
 
-@pytest.mark.parametrize("name", ["alphazero", "circle", "discs", "katago", "ppo", "uci"])
+@pytest.mark.parametrize("name", ["alphazero", "circle", "discs", "game2048", "katago", "ppo", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
@@ -62,6 +62,13 @@ def test_alphazero_passes_the_game_check():
         found["train from a model"]["samples"] == found["train"]["samples"] + found["train from a model"]["positions"]
     )
     assert found["match against rollouts"]["games"] == 3
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_game2048_passes_the_game_check():
+    need_module("numpy")
+    assert results("game2048", 4, games=10)["match against random"]["games"] == 4
 
 
 @pytest.mark.long

@@ -48,6 +48,8 @@ def test_the_command_version_gives_this_release():
         ({"loop": {"budget": 5}, "gate": False}, 5),
         ({"loop": {"max_lag": 1}}, 6),
         ({"match": {"command": ["x", "{first_game}"]}}, 6),
+        ({"players": 1}, 7),
+        ({"players": 4, "points": True}, 7),
     ],
 )
 def test_the_newest_feature_decides(fields, release):

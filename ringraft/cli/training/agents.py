@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import string
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from ringraft.base.outcomes import elo_text
+from ringraft.base.outcomes import elo_text, mean_text
 from ringraft.cli.support.output import OutputFormat, as_text, output_format, wants_csv, wants_everything
 from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.request import Cell, Rows
@@ -48,6 +48,19 @@ def interval_columns(heading: str, name: str, *, is_signed: bool = False) -> dic
         return {heading: lambda row: row[name] and elo_text(row[name], unit="", sign="+" if is_signed else "-")}
     stem = heading.removesuffix("#")
     return {heading: _part(name, "value"), f"{stem} LOW#": _part(name, "low"), f"{stem} HIGH#": _part(name, "high")}
+
+
+def points_columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, Cell]:
+    """The columns of both sides' mean points, if any of the rows is of a game for points."""
+
+    def cell(side: str, part: str | None) -> Cell:
+        return lambda row: (means := row.get("points")) and (means[side][part] if part else mean_text(means[side]))
+
+    if not any(row.get("points") for row in rows):
+        return {}
+    parts: dict[str, str | None] = {"": "value", " LOW": "low", " HIGH": "high"} if wants_csv() else {"": None}
+    sides = {"!POINTS": "candidate", "OPPONENT'S POINTS": "opponent"}
+    return {f"{name}{end}#": cell(side, part) for name, side in sides.items() for end, part in parts.items()}
 
 
 def _part(name: str, part: str) -> Cell:

@@ -27,6 +27,7 @@ from ringraft.cli.training.agents import (
     LEAGUE,
     interval_columns,
     pairs_text,
+    points_columns,
     rating_columns,
     rating_text,
     short_agent,
@@ -228,6 +229,7 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     if has_gate:
         columns["GATE SCORE#"] = _gate_score
         columns |= interval_columns("GATE ELO#", "elo")
+        columns |= points_columns(history)
     columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])

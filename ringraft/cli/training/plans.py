@@ -38,7 +38,7 @@ from ringraft.cli.support.run_argument import add_field, model_of, parse_run, sp
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import all_variants
-from ringraft.cli.training.agents import agent_text, interval_columns
+from ringraft.cli.training.agents import agent_text, interval_columns, points_columns
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError
@@ -360,7 +360,7 @@ def _name_cell(field: str) -> Callable[[Report], str | None]:
     return lambda row: row.get(NAMES, {}).get(row.get(field))
 
 
-def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
+def _opponents_table(shown: Report) -> tuple[Rows, ...]:
     columns: dict[str, Cell] = {
         "OPPONENT": agent_cell("opponent"),
         "!DECISION": "decision",
@@ -369,6 +369,7 @@ def _opponents_table(_shown: Report) -> tuple[Rows, ...]:
         "DRAWS#": "draws",
         "LOSSES#": "losses",
         **interval_columns("!ELO#", "elo"),
+        **points_columns(shown.get("opponents", ())),
         "+LLR#": "llr",
         "+DISTINCT#": lambda row: row.get("distinct"),
         "+NAME": _name_cell("opponent"),

@@ -5,10 +5,12 @@ An endless loop's entries are made in ``apply``, so their fields and the order o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 ELO_DIGITS = 1
+POINTS_SINCE = 11
+"""The command version from which an endless loop keeps the points of its gates."""
 
 
 class GateMatch(NamedTuple):
@@ -21,6 +23,8 @@ class GateMatch(NamedTuple):
     record: Sequence[int] | None
     """Its wins, draws and losses. None while the cluster's version keeps no such details."""
     is_undecided: bool
+    points: Mapping[str, Any] | None = None
+    """In a game for points: the mean of the ``candidate``, of the ``opponent`` and of the ``lead``, as intervals."""
 
 
 def new_entry(
@@ -62,6 +66,8 @@ def gate_fields(
         "low": round(match.elo_low, ELO_DIGITS),
         "high": round(match.elo_high, ELO_DIGITS),
     }
+    if match.points is not None:
+        fields["points"] = dict(match.points)
     if not is_promoted and match.record is not None:
         fields["record"] = list(match.record)
         if match.is_undecided:

@@ -167,7 +167,7 @@ def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], varia
     return replace(
         standing,
         has_gate=declared.gate,
-        program_seats="agents" not in declared.match_placeholders,
+        program_seats="agents" not in declared.match_placeholders and not declared.seats,
         takes_first_game="first_game" in declared.match_placeholders,
         parallel_games=declared.parallel_games,
         item_games=declared.item_games,

@@ -6,7 +6,7 @@ union. Rows outlive their items, so the table can never be rebuilt from the arch
 
 A month has millions of results but only thousands of pairings, so a row names its variant and its agents by number.
 Shared draws and void games have a table of their own: few results have any, and release 0.5 fills ``game_result`` by
-position, so that table can gain no column.
+position, so that table can gain no column. The sums of a game for points have another, for the same reason.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
+from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.match_counts import Shared
 from ringraft.state.training.milestones import FINAL_PART, MILESTONE_PART
@@ -50,6 +51,7 @@ CREATE TABLE IF NOT EXISTS game_result (
 CREATE INDEX IF NOT EXISTS game_result_by_end ON game_result (at_wall_ms);
 CREATE INDEX IF NOT EXISTS game_result_by_variant ON game_result (variant, at_wall_ms);
 CREATE TABLE IF NOT EXISTS game_detail (result INTEGER PRIMARY KEY, shared TEXT, void INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS game_points (summed INTEGER PRIMARY KEY, point_sums TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS game_pairing (
     id INTEGER PRIMARY KEY,
     config TEXT NOT NULL,
@@ -77,9 +79,10 @@ VOID_RESULTS: Final = 5000
 DIGEST_MOD: Final = 1 << 256
 _JOINED: Final = "FROM game_result CROSS JOIN game_pairing ON game_pairing.id = pairing"
 _DETAIL: Final = "LEFT JOIN game_detail ON result = game_result.id"
+_POINTS: Final = "LEFT JOIN game_points ON summed = game_result.id"
 _SELECT: Final = (
     "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
-    f"is_gate, game_result.id, shared, void {_JOINED} {_DETAIL}"
+    f"is_gate, game_result.id, shared, void, point_sums {_JOINED} {_DETAIL} {_POINTS}"
 )
 _IS_OF_MILESTONE: Final = f"key GLOB '*.{MILESTONE_PART}.*' OR key GLOB 'loop*.{FINAL_PART}.*'"
 _OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
@@ -183,12 +186,17 @@ class _Writer:
                 return False
             self._replaced[known.config] += 1
             self._count(known, bucket, -1)
-            sql = "DELETE FROM game_detail WHERE result = (SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
-            connection.execute(sql, (bucket, result.key))
+            row = "(SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
+            connection.execute(f"DELETE FROM game_detail WHERE result = {row}", (bucket, result.key))
+            connection.execute(f"DELETE FROM game_points WHERE summed = {row}", (bucket, result.key))
             self._insert(result, bucket, "REPLACE")
         if result.shared or result.void:
             detail = " ".join(map(str, result.shared)) or None, result.void
             connection.execute("INSERT OR REPLACE INTO game_detail VALUES (last_insert_rowid(), ?, ?)", detail)
+        if result.point_sums.rounds:
+            # A row of game_detail has its result's rowid, so the last rowid is that in either case.
+            sums = json.dumps(result.point_sums.stored(), separators=(",", ":"))
+            connection.execute("INSERT OR REPLACE INTO game_points VALUES (last_insert_rowid(), ?)", (sums,))
         self._rated[result.config] += result.is_rated or result.is_control
         self._count(result, bucket, 1)
         return True
@@ -268,13 +276,15 @@ def digest_of(found: Mapping[int, Bucket]) -> str:
 
 def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -> list[tuple[GameResult, int]]:
     found = []
-    for *row, shared, void in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
+    for *row, shared, void, point_sums in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
         key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, is_gate, rowid = row
         counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
         work_id = work_id or key.partition("@")[0]
         result = GameResult(key, config, work_id, source, at_ms, _agents_of(agents), counts, points, distinct, node)
         if shared or void:
             result = replace(result, shared=_shared_of(shared), void=void)
+        if point_sums:
+            result = replace(result, point_sums=_sums_of(point_sums, wins + draws + losses))
         found.append((result.with_gate(bool(is_gate)), rowid))
     return found
 
@@ -290,6 +300,10 @@ def _agents_of(column: str) -> tuple[str, ...]:
 
 def _shared_of(column: str | None) -> Shared:
     return tuple(map(int, (column or "").split()))
+
+
+def _sums_of(column: str | None, rounds: int) -> PointSums:
+    return NO_POINTS if column is None else PointSums.read(json.loads(column), rounds)
 
 
 def find(connection: sqlite3.Connection, key: str) -> GameResult | None:

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from ringraft.games.points import PointSums
 from ringraft.state.model import AVOIDED_NODES_MAX
 from ringraft.state.training.match_counts import void_games
 from ringraft.training.planners.judging import Judge, MinScore
@@ -62,12 +63,17 @@ class Ledger:
         for index, node, last_ms, *tally in known.get("shares", ()):
             self._shares[opponents[index]][node] = Share(Tally(*tally), last_ms)
         for index, node, void, *shared in known.get("details", ()):
-            opponent = opponents[index]
-            if node is None:
-                self.totals[opponent] = replace(self.totals[opponent], shared=tuple(shared), void=void)
-            else:
-                tally, last_ms = self._shares[opponent][node]
-                self._shares[opponent][node] = Share(replace(tally, shared=tuple(shared), void=void), last_ms)
+            self._restore(opponents[index], node, shared=tuple(shared), void=void)
+        for index, node, rounds, *sums in known.get("points", ()):
+            self._restore(opponents[index], node, points=PointSums.read(sums, rounds))
+
+    def _restore(self, opponent: str, node: str | None, **fields: Any) -> None:
+        """Set fields of a worker's tally, or of the total."""
+        if node is None:
+            self.totals[opponent] = replace(self.totals[opponent], **fields)
+        else:
+            tally, last_ms = self._shares[opponent][node]
+            self._shares[opponent][node] = Share(replace(tally, **fields), last_ms)
 
     def add(self, opponent: str, item: FinishedItem) -> None:
         if (tally := item.tally) is None:
@@ -87,16 +93,25 @@ class Ledger:
             for index, of_opponent in enumerate(self._shares.values())
             for node, one in of_opponent.items()
         ]
-        details = [
-            [index, node, tally.void, *tally.shared]
+        tallies = [
+            (index, node, tally)
             for index, (opponent, total) in enumerate(self.totals.items())
             for node, tally in ((None, total), *((node, one.tally) for node, one in self._shares[opponent].items()))
-            if tally.void or tally.shared
+        ]
+        details = [
+            [index, node, tally.void, *tally.shared] for index, node, tally in tallies if tally.void or tally.shared
+        ]
+        points = [
+            [index, node, tally.points.rounds, *tally.points.stored()]
+            for index, node, tally in tallies
+            if tally.points.rounds
         ]
         known = {"shares": shares, "extra": self.extra_games, "checks": self._checks}
         if details:
             known["details"] = details
-        return known if shares or details else None
+        if points:
+            known["points"] = points
+        return known if shares or details or points else None
 
     def void_by_worker(self) -> dict[str, int]:
         """Return the void games that each worker has reported, for those that have any."""
@@ -143,7 +158,7 @@ class Ledger:
         return Extra(opponents, games, avoided)
 
     def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> Extra | None:
-        """Lengthen a match of a fixed size while its void games could tip it. They weigh less in a longer one."""
+        """Lengthen a match of a fixed size while its void games could tip it, or its points do not support it."""
         gate = self._judge.gate
         tipping = [opponent for opponent, one in found.items() if gate.decide(one.tally) is Decision.UNDECIDED]
         games = min(games_max, EXTRA_FACTOR * gate.games - self.extra_games)

@@ -9,6 +9,7 @@ from typing import Final
 from ringraft.training.planners.checking import Extra, Ledger
 from ringraft.training.planners.judging import Gate, Item, Judge
 from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings import points
 from ringraft.training.ratings.agreement import Checked
 from ringraft.training.ratings.statistics import Decision
 
@@ -63,7 +64,13 @@ def void_advice(played: Collection[FinishedItem]) -> str:
     return "; make the match report wins, draws or losses, and send it with ringraft game add"
 
 
-def void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
+def warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
+    """Explain a gate that has ended, if its points disagree with its rounds or void games left it undecided."""
+    disagreements = (points.warning(match.tally) for match in matches.values() if not gate.is_open)
+    return next(filter(None, disagreements), None) or _void_warning(gate, matches)
+
+
+def _void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     """Explain a gate that has ended undecided, if games without a result are the cause."""
     if decide(gate, matches) is not Decision.UNDECIDED:
         return None

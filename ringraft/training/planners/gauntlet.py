@@ -45,7 +45,7 @@ from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rotations
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ERROR_CHARS_MAX, TALLY, ConfigPart, Finished, Step, check_step
-from ringraft.training.ratings import agreement
+from ringraft.training.ratings import agreement, points
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 
@@ -212,7 +212,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, settings.games_per_round)
     if more is None:
         report["state"] = "done"
-        if warning := gate.void_warning(judge.gate, matches):
+        if warning := gate.warning(judge.gate, matches):
             report["warning"] = warning
         return _conclude(gauntlet, config, report) if settings.promote else Step(report)
     if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
@@ -399,6 +399,7 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
                 "decision": str(gauntlet.judge.gate.decide(tally)),
                 "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.
                 "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
+                **({"points": means} if (means := points.match_view(tally.points)) else {}),
             }
             for opponent, tally in tallies.items()
         ],

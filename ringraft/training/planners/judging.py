@@ -21,6 +21,7 @@ from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
+from ringraft.training.ratings import points
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.seeds import derived_seed
 
@@ -106,9 +107,13 @@ class Gate:
         return self.test is None
 
     def decide(self, tally: Tally) -> Decision:
-        if self.test is not None:
-            return self.test.decide(tally)
-        return Decision.BETTER if tally.games else Decision.UNDECIDED
+        """In a game for points, rounds alone pass no candidate."""
+        if self.test is None:
+            return Decision.BETTER if tally.games else Decision.UNDECIDED
+        decision = self.test.decide(tally)
+        if decision is Decision.BETTER and points.is_unsupported(tally):
+            return Decision.NOT_BETTER if points.is_clearly_behind(tally) else Decision.UNDECIDED
+        return decision
 
 
 @dataclass(slots=True)

@@ -12,12 +12,13 @@ which has the plan's *settings*, its *progress* and its game, with the run's *st
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, Self
 
 import msgspec
 
 from ringraft.base.endings import ArgumentError
+from ringraft.games import points
 from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
@@ -82,7 +83,8 @@ class FinishedItem:
         wins, draws, losses = counts
         shared = read_shared(self.reported.get("shared"), draws) or ()
         void = void_games(self.reported, sum(counts), (self.config or {}).get("num_games"))
-        return Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)), shared, void)
+        tally = Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)), shared, void)
+        return replace(tally, points=points.PointSums.read(self.reported.get(points.FIELD), tally.games))
 
     @property
     def reported(self) -> Mapping[str, Any]:

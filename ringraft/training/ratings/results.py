@@ -16,6 +16,8 @@ from typing import Any, Final, TypeGuard
 import msgspec
 
 from ringraft.base import player_name
+from ringraft.games.points import FIELD as POINT_SUMS
+from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
 from ringraft.state.training.match_counts import Shared, read_shared, shared_field
@@ -68,6 +70,8 @@ class GameResult:
     shared: Shared = ()
     void: int = 0
     """As in a ``Tally``. The counts are all zero if every game was void."""
+    point_sums: PointSums = NO_POINTS
+    """Those of the counted rounds, in a game for points."""
 
     @property
     def players(self) -> int:
@@ -97,7 +101,7 @@ class GameResult:
     @property
     def precedence(self) -> tuple[int, tuple[bool, ...], bytes, bool, str]:
         """Of two results with one key, the lower counts. Older releases drop the optional fields."""
-        lacks = self.distinct is None, self.gate is None, not self.shared, not self.void
+        lacks = self.distinct is None, self.gate is None, not self.shared, not self.void, not self.point_sums.rounds
         return self.at_wall_ms, lacks, replace(self, node=None).body(), self.node is None, self.node or ""
 
     @property
@@ -140,8 +144,11 @@ class GameResult:
             reported["shared"] = shared_field(self.shared)
         if self.void:
             reported["void"] = self.void
+        if self.point_sums.rounds:
+            reported[POINT_SUMS] = self.point_sums.stored()
         # The fast encoder gives the same bytes, except for floats and for characters that it need not escape.
-        if self.points is None and (encoded := _FAST.encode(reported)).isascii() and b"\x7f" not in encoded:
+        has_floats = self.points is not None or self.point_sums.rounds
+        if not has_floats and (encoded := _FAST.encode(reported)).isascii() and b"\x7f" not in encoded:
             return encoded
         return _CANONICAL.encode(reported).encode()
 
@@ -185,8 +192,9 @@ class GameResult:
                 return None
         distinct = distinct_of(reported, sum(counts) - 1) if counts else None
         node = given if _is_text(given := reported.get("node"), KEY_CHARS_MAX) else None
+        sums = PointSums.read(reported.get(POINT_SUMS), sum(counts or ()))
         result = cls(
-            key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void
+            key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void, sums
         )
         return result.with_gate(reported["gate"]) if type(reported.get("gate")) is bool else result
 

@@ -19,6 +19,7 @@ from enum import StrEnum
 from typing import Final
 
 from ringraft.base.outcomes import ELO_SHOWN_MAX as ELO_SHOWN_MAX
+from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.state.training.match_counts import Shared, sum_shared
 
 Z_95: Final = 1.959963984540054
@@ -50,6 +51,8 @@ class Tally:
     """All players share the other draws."""
     void: int = 0
     """The games without a result, for whatever reason. They are not among ``games``."""
+    points: PointSums = NO_POINTS
+    """In a game for points, where each of the ``games`` is a round."""
 
     @classmethod
     def of(
@@ -72,7 +75,8 @@ class Tally:
     def __add__(self, other: Tally) -> Tally:
         counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
         repeats = self.pairs + other.pairs, self.equal_pairs + other.equal_pairs
-        return Tally(*counts, *repeats, sum_shared((self.shared, other.shared)), self.void + other.void)
+        shared = sum_shared((self.shared, other.shared))
+        return Tally(*counts, *repeats, shared, self.void + other.void, self.points + other.points)
 
     def __sub__(self, part: Tally) -> Tally:
         counts, pairs = (
@@ -82,7 +86,7 @@ class Tally:
         # Rounding must leave no equal pairs where none were compared.
         equal_pairs = min(max(round(self.equal_pairs - part.equal_pairs, 9), 0.0), pairs)
         shared = sum_shared((self.shared, [-count for count in part.shared]))
-        return Tally(*counts, pairs, equal_pairs, shared, self.void - part.void)
+        return Tally(*counts, pairs, equal_pairs, shared, self.void - part.void, self.points - part.points)
 
     @property
     def games(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ringraft.games import points
 from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
 from ringraft.state.training.match_counts import COUNTS, void_games
@@ -48,7 +49,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | Non
         # If the config omits the players, they are chosen when the item starts and reported in its result.
         names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
         row["counts"] = [reported.get(each) for each in COUNTS]
-        row |= _picked(reported, ("distinct", "shared"))
+        row |= _picked(reported, ("distinct", "shared", points.FIELD))
         finished = sum(count for count in row["counts"] if type(count) is int)
         row["void"] = void_games(reported, finished, config.get("num_games"))
         row["gate"] = _is_gate(item)

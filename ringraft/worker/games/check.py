@@ -20,7 +20,7 @@ from ringraft.base.endings import AttemptFailure
 from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
-from ringraft.games import manifest, viewer
+from ringraft.games import manifest, points, viewer
 from ringraft.games.document import Plain
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
 from ringraft.games.work_types import STAGE_NAMES
@@ -169,7 +169,10 @@ def check(source: Path, options: Options) -> Report:
 
 
 def _unused_placeholders(game: Manifest) -> Iterator[str]:
-    uses = list(_USES)
+    is_solo = game.rounds is not None and game.rounds.seats == 1
+    uses = [(name, wanted, effect) for name, wanted, effect in _USES if not (is_solo and "opponent" in wanted)]
+    if game.rounds:
+        uses.append(("match", {"seed"}, "the two sides of a round do not get the same deals"))
     if game.trainer_plays:
         uses.append(("train", {"model", "state"}, "every training starts from nothing"))
     else:
@@ -240,9 +243,16 @@ class _Match:
     pair: Mapping[str, str]
     counts: tuple[int, ...]
     files: list[str]
+    sums: points.PointSums
+
+    @classmethod
+    def of(cls, pair: Mapping[str, str], result: Mapping[str, Any], files: list[str]) -> _Match:
+        return cls(pair, tuple(result[key] for key in COUNTS), files, _sums_of(result))
 
     def varies(self, players: int) -> bool:
         """Return True if the candidate's seat alone cannot explain the outcomes, so that they vary between games."""
+        if self.sums.rounds:
+            return bool(self.sums.candidate.variance or self.sums.opponent.variance)
         per_seat, rest = divmod(sum(self.counts), players)
         return bool(per_seat) and not rest and any(count % per_seat for count in self.counts)
 
@@ -483,7 +493,7 @@ class _Trial:
         for agent in agents:
             pair, name = {"candidate": candidate, "opponent": agent}, f"match against {agent}"
             if result := self._run(name, "evaluation", pair):
-                played.append(_Match(pair, tuple(result[key] for key in COUNTS), self._latest))
+                played.append(_Match.of(pair, result, self._latest))
                 if result.get("warning"):
                     self._report.warnings.append(f"{self._named(name)}: {result['warning']}")
         constant: list[str] = []
@@ -500,6 +510,8 @@ class _Trial:
         """Warn if ``agent`` does not score evenly against itself. With ``{agents}``, ringraft assigns the seats."""
         if self._options.check_seats is None or "agents" in self._game.stages["match"].placeholders:
             return
+        if self._game.rounds:
+            return  # Both sides of a round play the same part, so it is even.
         name, started = "match against itself", time.monotonic()
 
         def play(first_game: int, games: int) -> Mapping[str, Any] | None:
@@ -541,7 +553,7 @@ class _Trial:
             if result is None:
                 return None
             self._report.steps.pop()
-            if (tuple(result[key] for key in COUNTS), self._latest) != (match.counts, match.files):
+            if _Match.of(match.pair, result, self._latest) != match:
                 return None
         return sign
 
@@ -705,7 +717,15 @@ async def attempt(
         await slot.close()
 
 
+def _sums_of(result: Mapping[str, Any]) -> points.PointSums:
+    return points.PointSums.read(result.get(points.FIELD), result["games"])
+
+
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:
+    if work_type == "evaluation" and (sums := _sums_of(result)).rounds:
+        own, other = sums.candidate.total / sums.rounds, sums.opponent.total / sums.rounds
+        counts = _summary(work_type, {**result, points.FIELD: None})
+        return f"rounds: {counts}; {own:g} points a game against {other:g}"
     if work_type == "training" and result["model"] is None:
         return "no model: too little new data"
     if work_type == "training" and "model_files" in result:

@@ -28,7 +28,7 @@ from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, spa
 from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
-from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
+from ringraft.state.training.history_entries import POINTS_SINCE, GateMatch, gate_fields, new_entry
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
@@ -251,6 +251,7 @@ class LoopFollower(LoopChanges):
             elo_high=_number(match.get("elo"), "high") or 0,
             record=record,
             is_undecided=match.get("decision") == "undecided",
+            points=_points(match.get("points")) if self._tables.version >= POINTS_SINCE else None,
         )
 
     def _history(self) -> list[dict[str, Any]]:
@@ -282,6 +283,17 @@ class LoopFollower(LoopChanges):
 def _text(result: dict[str, Any], name: str) -> str:
     value = result.get(name)
     return value[:WHY_CHARS_MAX] if isinstance(value, str) else ""
+
+
+def _points(reported: Any) -> dict[str, Any] | None:
+    """Return the mean points in a gauntlet's result, or None unless they are complete."""
+    if not isinstance(reported, dict):
+        return None
+    means = {
+        side: {part: _number(reported.get(side), part) for part in ("value", "low", "high")}
+        for side in ("candidate", "opponent", "lead")
+    }
+    return None if any(None in interval.values() for interval in means.values()) else means
 
 
 def _number(result: Any, name: str) -> float | None:

@@ -391,7 +391,7 @@ class LoopStep:
             matches[opponent].tally,
             errors=asked - total.games,
             passed=gate.decide(judge.gate, matches) is Decision.BETTER,
-            warning=gate.void_warning(judge.gate, matches) or agreement.warning([matches[opponent]]),
+            warning=gate.warning(judge.gate, matches) or agreement.warning([matches[opponent]]),
         )
         return None
 

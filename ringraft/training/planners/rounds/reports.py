@@ -9,6 +9,7 @@ from ringraft.state.training.history_entries import GateMatch, gate_fields, new_
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Finished
+from ringraft.training.ratings import points
 from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 
 
@@ -61,6 +62,7 @@ def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) ->
             elo_high=lead.high,
             record=(tally.wins, tally.draws, tally.losses),
             is_undecided=loop.judge.gate.decide(tally) is Decision.UNDECIDED,
+            points=points.match_view(tally.points),
         )
     return entry | gate_fields(progress.best, match, errors=errors, is_promoted=passed)
 

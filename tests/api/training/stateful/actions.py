@@ -316,7 +316,7 @@ class User:
 
     def _variant(self, index):
         board_types = [f"toy.{board}" for board in self._game.boards] or ["toy"]
-        variants = [{"board_type": name, "num_players": count} for count in self._game.players for name in board_types]
+        variants = [{"board_type": name, "num_players": count} for count in self._game.sides for name in board_types]
         return variants[index % len(variants)]
 
     def _new_name(self):

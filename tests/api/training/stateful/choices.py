@@ -23,6 +23,8 @@ class Game:
 
     boards: tuple = ()
     players: tuple = (2,)
+    round_seats: int | None = None
+    """With this many seats it is played for points, and ``players`` has no effect."""
     agents: tuple = ("random",)
     params: tuple = ("width",)
     has_state: bool = False
@@ -40,6 +42,13 @@ class Game:
     void_share: float = 0
     pass_share: float = 1
     """The share of new models that win their matches."""
+    loses_on_points: bool = False
+    """Whether the models that win their rounds earn fewer points."""
+
+    @property
+    def sides(self):
+        """The numbers of players in the names of its variants."""
+        return (2,) if self.round_seats else self.players
 
     def fields(self):
         """Return the content of game.yaml."""
@@ -47,7 +56,7 @@ class Game:
         train = ["train", "{model}", *(f"{{params.{name}}}" for name in self.params)]
         if self.has_state:
             train.append("{state}")
-        commands = {"match": ["match", "{candidate}", "{opponent}"]}
+        commands = {"match": ["match", "{candidate}", *(["{opponent}"] if self.round_seats != 1 else [])]}
         if self.trainer_plays:
             commands["train"] = train + opponent
         else:
@@ -57,7 +66,7 @@ class Game:
         limits = {name: value for name, value in limits.items() if value}
         fields = {
             "name": "toy",
-            "players": list(self.players),
+            "players": self.round_seats or list(self.players),
             "agents": list(self.agents),
             "params": dict.fromkeys(self.params, 1),
             "boards": {board: {"size": len(board)} for board in self.boards},
@@ -65,6 +74,10 @@ class Game:
             "loop": dict(self.loop),
         }
         stages = {stage: {"command": command, **limits} for stage, command in commands.items()}
+        if self.round_seats:
+            stages["match"]["deals_per_round"] = 2
+        if self.round_seats not in (None, 1):
+            fields["points"] = True
         if self.parallel_games:
             stages["match" if self.trainer_plays else "selfplay"]["parallel_games"] = self.parallel_games
         return {name: value for name, value in fields.items() if value != {}} | stages
@@ -76,6 +89,7 @@ class Game:
 DECLARED_TRAITS = {
     "boards": mostly((), ("small", "larger"), ("small",)),
     "players": mostly((2,), (4,), (2, 4)),
+    "round_seats": mostly(None, 1, 4),
     "agents": mostly(("random", "greedy"), ("random",)),
     "params": mostly(("width",), (), ("width", "epochs")),
     "has_state": st.booleans(),
@@ -93,10 +107,13 @@ PROGRAM_TRAITS = {
     "starts_with_random_network": st.booleans(),
     "void_share": mostly(0, 0.6),
     "pass_share": st.sampled_from([1, 1, 0.5, 0]),
+    "loses_on_points": mostly(False, True),
 }
 assert DECLARED_TRAITS.keys() | PROGRAM_TRAITS.keys() == asdict(Game()).keys()
 
-FULLEST_GAME = Game(boards=("small",), loop=(("max_lag", 1),), max_attempts=1, timeout_s=3600, parallel_games=3)
+FULLEST_GAME = Game(
+    boards=("small",), round_seats=4, loop=(("max_lag", 1),), max_attempts=1, timeout_s=3600, parallel_games=3
+)
 """Its game.yaml has every field that is drawn."""
 IRRELEVANT_GAME_FIELDS = {
     "only the worker reads it": ("setup", "setup_files", "setup_secrets", "env", "warm", "data", "simulations"),

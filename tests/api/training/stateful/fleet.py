@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
+from ringraft.games import points
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training.stages import resolve
 from ringraft.worker.task import ArgumentError
@@ -225,6 +226,11 @@ class Fleet:
         number = self._models.index(config["candidate"]) if config["candidate"] in self._models else 0
         wins = counted * _share_of(game.pass_share, number, 1)
         counts = {"wins": wins, "draws": 0, "losses": counted - wins, "games": counted, "errors": games - counted}
+        if game.round_seats:
+            leads = [1] * wins + [-1] * (counted - wins)
+            if game.loses_on_points and wins > 2:
+                leads[0] = -10 * wins
+            counts = points.result_of(([lead], [0]) for lead in leads) | {"errors": games - counted}
         attempt.report = {"result": counts | {"void": games - counted}}
         return ITEM_S
 
