@@ -3,8 +3,8 @@
     python -m bench.game2048              the example's loop on one slot
     python -m bench.game2048 --keep DIR   keeps the nodes' data, so that the dashboard can show the run
 
-Afterwards the example's match program plays every model of the curve with seeds of its own. ``z`` is the difference from
-ringraft's mean, in standard errors of the two together. They agree if no ``z`` is beyond 3, and the ``z`` of all
+Afterwards the example's match program plays every model of the curve with seeds of its own. ``z`` is the difference
+from ringraft's mean, in standard errors of the two together. They agree if no ``z`` is beyond 3, and the ``z`` of all
 models together is within 1.96.
 """
 

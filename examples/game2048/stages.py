@@ -1,4 +1,4 @@
-"""Learns 2048 by temporal differences. A board's value is a sum of weights, one for each line and each square of four."""
+"""Learns 2048 by temporal differences. A board's value is a sum of weights, one for each line and each square."""
 
 import json
 import sys

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -346,6 +347,8 @@ class Manifest:
         if "selfplay" in by_stage and "match" in self.stages:
             if self.stages["match"].asks_for_gpu or not self.stages["selfplay"].asks_for_gpu:
                 by_stage.setdefault("match", by_stage["selfplay"])
+        if self.rounds and "match" in by_stage:
+            by_stage["match"] = math.ceil(by_stage["match"] / self.rounds.games)  # A match is counted in rounds.
         return by_stage
 
     @property

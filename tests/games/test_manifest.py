@@ -133,7 +133,7 @@ def test_placeholder_values_are_inserted_literally():
         ("name: nim", "name: my.game", ["name: 'my.game' is not", "name: my_game"]),
         ("name: nim", "name: " + "n" * 49, ["name:", "48"]),
         ("name: nim", "name: nim\nname: other", ["line 2", "line 3"]),
-        ("[3, 2]", "9", ["players.0: is 9", "2 to 8"]),
+        ("[3, 2]", "9", ["players.0: is 9", "1 to 8"]),
         ("selfplay:", "selfpaly:", ["selfpaly", "did you mean 'selfplay'"]),
         ("  timeout_s: 60", "  timeout: 60", ["selfplay.timeout", "'timeout_s'"]),
         ("timeout_s: 60", "timeout_s: 5m", ["selfplay.timeout_s: must be a number", "'5m'", "without a unit"]),
@@ -182,7 +182,7 @@ def test_error_names_the_file_the_field_and_the_fix(old, new, words):
 
 def test_all_errors_are_reported_together():
     with pytest.raises(ManifestError) as caught:
-        parse(b"players: 1\nagent: [a]\ntrain: {command: 'x {modle}'}")
+        parse(b"players: 0\nagent: [a]\ntrain: {command: 'x {modle}'}")
     assert [fault.split(": ")[1] for fault in caught.value.faults] == ["agent", "players.0", "name", "train.command"]
 
 

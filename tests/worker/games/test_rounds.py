@@ -102,6 +102,12 @@ def test_a_refusal_names_the_page(fields, name):
     assert fault.startswith(f"game.yaml: {name}") and points.HOW_TO in fault
 
 
+def test_the_games_that_a_match_plays_at_once_are_counted_in_rounds():
+    match = {"command": ["x"], "parallel_games": 256, "deals_per_round": 8}
+    game = manifest.parse(json.dumps({"name": "g", "players": 4, "points": True, "match": match}).encode())
+    assert manifest.declaration_of(game).parallel_games == {"match": 8}
+
+
 def checked(directory, program, **fields):
     (directory / "game.py").write_text(program)
     for stage in fields.keys() & manifest.PLACEHOLDERS.keys():
@@ -134,7 +140,7 @@ def skill(player, role):
 for item in map(json.loads, sys.stdin):
     if sys.argv[1] == "train":
         for role, value in (("cat", 1), ("mouse", -1)):
-            pathlib.Path(item["out"], role).write_text(str(value + (skill(item["model"], role) if item["model"] else 0)))
+            pathlib.Path(item["out"], role).write_text(str(value + skill(item["model"] or "random", role)))
         print(json.dumps({"model": "."}), flush=True)
         continue
     games = range(item["first_game"], item["first_game"] + item["num_games"])

@@ -1,0 +1,122 @@
+"""Loops of a game for points on an in-process node. Each toy game has known means."""
+
+import pytest
+
+from ringraft.cli.training.loops import _history_table, _shown
+from ringraft.games import points
+from ringraft.training.planners.judging import Gate, MinScore
+from ringraft.training.ratings import points as mean_points
+from ringraft.training.ratings.results import GameResult
+from ringraft.training.ratings.statistics import Decision, Tally
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import archive, ok
+from tests.api.training.test_games import upload
+from tests.api.training.test_rollback import KEY, TOY, Run
+
+GAME = """
+name: toy
+players: %d
+points: true
+selfplay: {command: [play, "{model}"]}
+train: {command: [train, "{files_list}", "{model}"]}
+match: {command: [match, "{candidate}"]}
+"""
+SIZES = {"num_games": 40, "games_per_item": 20, "judge_games": 40}
+KINDS = [{"endless": True}, {"generations": 7}]
+STEADY = [(150, -18), *[(30, -18)] * 4]
+"""The rounds of a newer model against an older one: it earns 54 a game, and the other -18."""
+RECKLESS = [(-40, 0), *[(1, 0)] * 4]
+"""It wins four rounds in five, and loses 7.2 points a game."""
+RISKY = [(-15, 0), *[(1, 0)] * 19]
+"""It gains 0.2 points a game, which a gate's rounds cannot show."""
+
+
+class PointsRun(Run):
+    """A worker whose matches repeat a list of rounds."""
+
+    rounds = STEADY
+
+    async def report(self, item):
+        body = await super().report(item)
+        if item["work_type"] == "evaluation":
+            numbers = range(item["config"]["first_game"], item["config"]["first_game"] + item["config"]["num_games"])
+            played = (self.rounds[number % len(self.rounds)] for number in numbers)
+            body["result"] = points.result_of(([own], [other]) for own, other in played)
+        return body
+
+    async def loop(self, rounds, generations, **settings):
+        """Return the status of a loop that has judged so many generations."""
+        self.rounds = rounds
+        started = await self.post("/loop/start", **TOY, **SIZES | settings)
+        await self.until_after(generations + 1, "evaluation")
+        await archive(self.api.node)
+        return await self.get("/loop/status", params={"id": started["id"]})
+
+    async def progress(self):
+        return await self.get("/training/progress", params={"config": KEY})
+
+
+@pytest.fixture
+async def run(request, tmp_path):
+    async with one_node() as node, ApiClient(node) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=GAME % getattr(request, "param", 4))))
+        yield PointsRun(api)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_model_that_earns_more_is_promoted_and_the_gate_shows_both_means(run, kind):
+    status = await run.loop(STEADY, 2, **kind)
+    entry = status["history"][1]
+    assert entry["outcome"] == "promoted" and "warning" not in status
+    assert [entry["points"][side]["value"] for side in ("candidate", "opponent", "lead")] == [54, -18, 72]
+    [table] = _history_table(_shown(status))
+    assert table.columns["!POINTS#"](entry) == "54 (38.5 to 69.5)"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("rounds", "outcome"), [(RECKLESS, "rejected"), (RISKY, "undecided")])
+async def test_no_model_is_promoted_on_its_rounds_alone(run, kind, rounds, outcome):
+    status = await run.loop(rounds, 2, **kind)
+    entry = status["history"][1]
+    assert entry["score"] >= 0.8 and entry["outcome"] == outcome
+    assert "the rounds and the points disagree" in status["warning"] and "deals_per_round" in status["warning"]
+
+
+async def test_the_seats_are_no_number_of_players_in_a_request(run):
+    status, body, _ = await run.api.post("/loop/start", TOY | {"num_players": 4})
+    assert status == 422 and "plays rounds between two sides" in str(body)
+    assert (await run.get("/games/toy"))["seats"] == 4
+
+
+def tally_of(rounds):
+    result = points.result_of(([own], [other]) for own, other in rounds)
+    sums = points.PointSums.read(result["point_sums"], result["games"])
+    return Tally(result["wins"], result["draws"], result["losses"], points=sums)
+
+
+def test_a_model_that_loses_most_rounds_but_earns_more_gets_the_advice():
+    tally = tally_of([(other, own) for own, other in RECKLESS] * 20)
+    assert Gate(MinScore(0.55, 2), 100).decide(tally) is Decision.NOT_BETTER
+    assert "won 20 rounds and lost 80, but its lead is +7.2" in mean_points.warning(tally)
+
+
+def test_the_points_of_a_worker_that_is_set_aside_leave_the_sums():
+    assert tally_of(STEADY + RECKLESS) - tally_of(RECKLESS) == tally_of(STEADY)
+
+
+@pytest.mark.parametrize(("values", "error"), [([0, 2], 12.706), ([-1, 0, 1], 2.484), ([-1, 1] * 5, 0.754)])
+def test_the_interval_is_that_of_student(values, error):
+    mean = mean_points.mean(points.Sums.of(values))
+    assert mean.high - mean.value == pytest.approx(error, rel=0.01)
+
+
+async def test_voters_exchange_the_sums_with_the_results(run):
+    await run.loop(STEADY, 2, endless=True)
+    results, _ = await run.api.node.results.history(KEY, None, 100)
+    assert results and all(result.point_sums.rounds == sum(result.counts) for result in results)
+    assert [GameResult.of_body(result.body()) for result in results] == results
+
+
+@pytest.mark.parametrize("field", [None, [1, 2], [1, 2, 3, 4, 5, "6"], [float("nan")] * 6, [1e300] * 6])
+def test_invalid_sums_are_no_points(field):
+    assert points.PointSums.read(field, 3) is points.NO_POINTS
