@@ -44,11 +44,11 @@ class PointsRun(Run):
             body["result"] = points.result_of(([own], [other]) for own, other in played)
         return body
 
-    async def loop(self, rounds, generations, **settings):
+    async def loop(self, rounds, judged, **settings):
         """Return the status of a loop that has judged so many generations."""
         self.rounds = rounds
         started = await self.post("/loop/start", **TOY, **SIZES | settings)
-        await self.until_after(generations + 1, "evaluation")
+        await self.until_after(judged + 1, "evaluation")
         await archive(self.api.node)
         return await self.get("/loop/status", params={"id": started["id"]})
 
