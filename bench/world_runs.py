@@ -85,14 +85,16 @@ class WorldRun:
         return judge.rating_matches("", best, self._earlier, games, generation, None, milestone) + milestone
 
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
-        chances = self._world.chances(self._players[candidate], self._players[opponent])
-        wins, draws, losses = self._random.multinomial(games, chances).tolist()
+        tally = self._draw(candidate, opponent, games)
         self.games += games
-        agents, counts = (candidate, opponent), (wins, draws, losses)
-        self._sums.add(
-            [GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)]
-        )
-        return Tally(*counts)
+        agents, counts = (candidate, opponent), (tally.wins, tally.draws, tally.losses)
+        result = GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)
+        self._sums.add([replace(result, point_sums=tally.points)])
+        return tally
+
+    def _draw(self, candidate: str, opponent: str, games: int) -> Tally:
+        chances = self._world.chances(self._players[candidate], self._players[opponent])
+        return Tally(*self._random.multinomial(games, chances).tolist())
 
     def look(self) -> Verdict:
         """Return the verdict, and tell the planner which opponents are distant, as the leader does."""

@@ -73,8 +73,15 @@ def mean_text(mean: Mapping[str, Any]) -> str:
     return f"{value} ({low} to {high})"
 
 
+def score_text(score: Mapping[str, Any]) -> str:
+    """The ``mean_score`` of a verdict."""
+    return f"{mean_text(score['points'])} at generation {score['generation']}"
+
+
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
+    if (score := verdict.get("mean_score")) and not verdict.get("fall"):
+        return f"{verdict['answer']}, a mean score of {score_text(score)}"
     gain = None if verdict.get("fall") else verdict["gain"]
     if not gain:
         return str(verdict["answer"])

@@ -191,7 +191,20 @@ class Words(TypedDict):
     """The reason, in sentences."""
 
 
+class MeanPoints(TypedDict):
+    """A model's mean points per game in its rating games, with their 95 % interval."""
+
+    generation: int
+    rounds: int
+    points: Interval
+    agent: NotRequired[str]
+    """With several players, only the rounds against this fixed agent count."""
+    agent_points: NotRequired[Interval]
+
+
 class Verdict(Words):
+    mean_score: NotRequired[MeanPoints]
+    """In a game of one player: that of the best model, or else of the newest earlier one that has played."""
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]
     generation: int | None
     """The generation that has played, which may be older than the best."""
@@ -236,6 +249,8 @@ class Progress(TypedDict):
     changes: list[RunChange]
     verdict: Verdict
     milestones: list[MilestoneScore]
+    points: NotRequired[list[MeanPoints]]
+    """In a game for points or of one player, oldest first."""
     ratings_age_s: int
 
 

@@ -46,6 +46,9 @@ export function eloParts({ value, low, high }) {
   return [high === ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
 }
 
+/** Mean points and their interval: "54.2" and " (48.1 to 60.3)". */
+export const meanParts = ({ value, low, high }) => [number(value), ` (${number(low)} to ${number(high)})`];
+
 export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** "NOT_BETTER" becomes "Not better". */

@@ -4,7 +4,7 @@ import { href } from "./address.js";
 import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { count, eloParts, hundredths, NONE, plural, record, shortHash, words } from "./format.js";
+import { count, eloParts, hundredths, meanParts, NONE, plural, record, shortHash, words } from "./format.js";
 import { badge, muted, notice, table } from "./widgets.js";
 
 const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
@@ -153,11 +153,27 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
       ["LLR", (one) => hundredths(one.llr), "number wide"],
       ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide test-gauge"],
       ["Elo", elo, "number"],
+      ...pointsColumns(gauntlet.opponents ?? [], isCheck(id)),
       ["W / D / L", results, "number wide"],
       ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],
     ],
     gauntlet.opponents ?? [],
   );
+}
+
+/** The table columns of both sides' mean points, if any row is of a game for points. */
+export function pointsColumns(rows, isTurned = false) {
+  if (!rows.some((row) => row.points)) return [];
+  const cell = (side) => (row) => {
+    if (!row.points) return NONE;
+    const [value, range] = meanParts(row.points[side]);
+    return [h("b", value), h("span.muted.wide", range)];
+  };
+  const [own, other] = isTurned ? ["opponent", "candidate"] : ["candidate", "opponent"];
+  return [
+    ["Points", cell(own), "number"],
+    ["Opponent's points", cell(other), "number wide"],
+  ];
 }
 
 /** A chart of the log-likelihood ratio against each opponent after each round. null before the first game. */

@@ -4,8 +4,8 @@ import { get, optional } from "./api.js";
 import { chart, curveLook, CURVES_MAX, overlay } from "./chart.js";
 import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
-import { count, duration, eloParts, isOneBound, number, percent, plural } from "./format.js";
-import { badge, notice } from "./widgets.js";
+import { count, duration, eloParts, isOneBound, meanParts, number, percent, plural } from "./format.js";
+import { badge, card, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
 const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
@@ -36,6 +36,11 @@ export function strengthVerdict(progress) {
   const best = bestModel(progress);
   if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
+  if (progress.verdict?.mean_score) {
+    const { points, generation } = progress.verdict.mean_score;
+    const [value, interval] = meanParts(points);
+    return { ...shown, headline: `Mean score ${value}`, range: `${interval} at generation ${generation}` };
+  }
   if (gain) {
     const [value, interval] = eloParts(gain);
     return { ...shown, headline: `${value} Elo`, range: `${interval} at generation ${progress.verdict.generation}` };
@@ -145,6 +150,29 @@ export function agentsChart({ config, milestones = [] }) {
     levels: [{ y: 50, label: agents.length === 1 ? `even with ${agents[0]}` : "even" }],
     onPick: generationOpener(config),
   });
+}
+
+/** The curve of a game for points or of one player; null for any other game. */
+export function pointsCard({ config, points: rows = [] }, marks) {
+  if (rows.length === 0) return null;
+  const { agent } = rows[0];
+  const series = (label, color, field) => ({
+    label,
+    color,
+    style: "marked",
+    values: rows.map((row) => row[field].value),
+    errors: rows.map((row) => row[field].high - row[field].value),
+  });
+  const title = agent ? `Mean points against ${agent}` : "Mean score";
+  const curve = chart({
+    label: `${title} by generation, with 95% intervals`,
+    xLabel: "Generation",
+    x: rows.map((row) => row.generation),
+    series: [series("Model", "blue", "points"), ...(agent ? [series(agent, "gray", "agent_points")] : [])],
+    marks,
+    onPick: generationOpener(config),
+  });
+  return card(title, { id: "points", aside: h("small", "Per game, with 95% intervals") }, curve);
 }
 
 export function gamesChart({ games }) {

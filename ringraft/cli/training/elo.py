@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import elo_text, even_text
+from ringraft.base.outcomes import elo_text, even_text, score_text
 from ringraft.base.run_name import RunName, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -182,6 +182,8 @@ async def progress(target: Target, run: RunName | None) -> None:
     bounds: Answer = None if verdict.get("fall") else verdict["gain"]
     gain = bounds and f"{elo_text(bounds)} at generation {verdict['generation']}"
     fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
+    if "mean_score" in verdict:
+        fields.insert(2, ("mean score", score_text(verdict["mean_score"])))
     answer = {"config": found["config"], "best": found["best"], **verdict}
     render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
 

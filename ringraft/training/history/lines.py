@@ -9,16 +9,18 @@ from functools import partial
 from typing import Any
 
 from ringraft.archive.store import Archive
-from ringraft.responses.ratings import Verdict
+from ringraft.responses.ratings import MeanPoints, Verdict
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, Check, ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, milestones
+from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR, key_of
 from ringraft.state.training.protection import check_of, fall_of
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
+from ringraft.training.ratings import points
 from ringraft.training.ratings.answers import view
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
@@ -70,6 +72,8 @@ class Line:
     playing: str | None = None
     is_training: bool = False
     """These three are as in ``Run``."""
+    is_solo: bool = False
+    """Whether the game has one player."""
 
 
 async def read_lines(
@@ -95,6 +99,7 @@ async def read_lines(
     in_gate = {key: _in_gate(tables, key, rows[-GATES_MAX:]) for key, (rows, _) in zip(keys, trained, strict=True)}
     playing = {key: (milestones.playing_model(tables, key) or b"").hex() or None for key in keys}
     training = _runs_in_training(tables)
+    is_solo = (game := game_of_variant(tables, variant)) is not None and game.declaration.seats == 1
 
     def build() -> list[Line]:
         named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
@@ -105,7 +110,7 @@ async def read_lines(
             line = _with_recorded(line, tables, key, numbers, limit)
             line = replace(line, fall=fall_of(tables, key), check=check_of(tables, key))
             line = with_bests(line, tables, key)
-            line = replace(line, playing=playing[key], is_training=key in training)
+            line = replace(line, playing=playing[key], is_training=key in training, is_solo=is_solo)
             lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
@@ -142,7 +147,39 @@ def run_of(line: Line) -> Run:
     )
 
 
+def mean_points(line: Line) -> list[MeanPoints]:
+    """Return the curve of a game for points. With several players, it has the points against the anchor."""
+    agents = {line.generations[model]: agent for model, agent in list(agents_of(line).items())[-MODELS_MAX:]}
+    if line.is_solo:
+        scores = points.own_scores(line.ratings)
+        return [
+            {"generation": number, "rounds": scores[agent].count, "points": points.mean_view(scores[agent])}
+            for number, agent in agents.items()
+            if agent in scores
+        ]
+    anchor = next((row.model for row in line.ratings.rows if row.is_pinned), "")
+    played = {number: points.between(line.ratings, agent, anchor) for number, agent in agents.items()}
+    return [
+        {
+            "generation": number,
+            "rounds": sums.rounds,
+            "points": points.mean_view(sums.candidate),
+            "agent": anchor,
+            "agent_points": points.mean_view(sums.opponent),
+        }
+        for number, sums in played.items()
+        if sums.rounds >= points.ROUNDS_MIN
+    ]
+
+
 def verdict_of(line: Line) -> Verdict:
+    shown, best = _verdict_on_games(line), line.generations.get(line.best or "", 0)
+    if line.is_solo and (scored := [row for row in mean_points(line) if row["generation"] <= best]):
+        shown["mean_score"] = scored[-1]
+    return shown
+
+
+def _verdict_on_games(line: Line) -> Verdict:
     agents, run = agents_of(line), run_of(line)
     numbers = {agent: line.generations[model] for model, agent in agents.items()}
     after = line.generations.get(line.best or "", 0)

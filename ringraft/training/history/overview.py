@@ -15,7 +15,7 @@ from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
 from ringraft.training.history.comparison import HOUR_MS
 from ringraft.training.history.experiments import keys_of, newest_loop
-from ringraft.training.history.lines import Line
+from ringraft.training.history.lines import Line, mean_points
 from ringraft.training.history.milestones import milestone_scores
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import model_of
@@ -102,6 +102,7 @@ def progress_view(
         "ratings_age_s": line.ratings_age_s,
         "verdict": verdict,
         "milestones": milestone_scores(line),
+        "points": mean_points(line) if line.ratings.points else [],
         "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
         "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
         "games": _games(games_by_minute, now_ms),

@@ -302,8 +302,9 @@ def _shared_of(column: str | None) -> Shared:
     return tuple(map(int, (column or "").split()))
 
 
-def _sums_of(column: str | None, rounds: int) -> PointSums:
-    return NO_POINTS if column is None else PointSums.read(json.loads(column), rounds)
+def _sums_of(joined: str, rounds: int) -> PointSums:
+    """Return the total of some results' sums, which commas join. Each result has so many rounds."""
+    return sum((PointSums.read(stored, rounds) for stored in json.loads(f"[{joined}]")), NO_POINTS)
 
 
 def find(connection: sqlite3.Connection, key: str) -> GameResult | None:
@@ -392,21 +393,24 @@ def summed(
     sums = (
         "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
         "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games, "
-        f"{_IS_OF_MILESTONE} AS of_milestone FROM game_result {_DETAIL} "
+        f"{_IS_OF_MILESTONE} AS of_milestone, group_concat(point_sums) AS all_sums "
+        f"FROM game_result {_DETAIL} {_POINTS} "
         f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} AND id NOT IN ({left_out}) "
         "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared, of_milestone"
     )
     sql = (
         "SELECT agents, is_gate, first_ms, results, won, drawn, lost, distinct_games, points, shared, void_games, "
-        f"of_milestone FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing "
+        f"of_milestone, all_sums FROM ({sums}) CROSS JOIN game_pairing ON game_pairing.id = pairing "
         "WHERE is_rated OR points IS NULL"
     )
     found = connection.execute(sql, (rows.start, rows.stop, config)).fetchall()
     return [
         Summed(config, _agents_of(agents), bool(is_gate), first_ms, results,
                None if points else (won, drawn, lost), tuple(json.loads(points)) if points else None, distinct,
-               _shared_of(shared), int(void), bool(of_milestone))
-        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void, of_milestone in found
+               _shared_of(shared), int(void), bool(of_milestone),
+               _sums_of(all_sums, (won + drawn + lost) // results) if all_sums else NO_POINTS)
+        for agents, is_gate, first_ms, results, won, drawn, lost, distinct, points, shared, void, of_milestone, all_sums
+        in found
     ]  # fmt: skip
 
 

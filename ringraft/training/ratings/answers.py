@@ -8,6 +8,7 @@ from typing import Final
 
 from ringraft.base.outcomes import elo_text, even_note, record_text
 from ringraft.responses import ratings
+from ringraft.training.ratings.points import LONGER_ROUNDS
 from ringraft.training.ratings.statistics import Interval
 from ringraft.training.ratings.verdict import Played, Run, State, Verdict
 
@@ -80,6 +81,8 @@ def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) 
         )
     if found.is_within_luck and not has_alarm:
         sentences.append("With repeated looks, that could still be luck.")
+    if found.lacks_points:
+        sentences.append(f"It has won most rounds without a clear lead in points; {LONGER_ROUNDS}.")
     if found.estimate is not None:
         sentences.append(f"The ratings estimate {round(found.estimate.value):+d} Elo, which is clearly too high.")
     return sentences

@@ -7,6 +7,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from ringraft.games.points import PointSums
 from ringraft.training.ratings.statistics import Z_95, Interval, Tally
 
 BASE: Final = 1500.0
@@ -68,6 +69,7 @@ class Ratings:
         pairings: Callable[[Container[str] | None], Iterable[Pairing]] = lambda among: (),
         milestones: Mapping[str, Mapping[str, Tally]] | None = None,
         players: int = 2,
+        points: Mapping[tuple[str, ...], PointSums] | None = None,
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link.
 
@@ -84,6 +86,8 @@ class Ratings:
         self.milestones = milestones or {}
         """The games of milestones, by candidate and opponent."""
         self.players = players
+        self.points = points or {}
+        """In a game for points: those of the rating games, by candidate and opponent."""
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 

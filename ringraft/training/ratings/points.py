@@ -7,10 +7,12 @@ losses are large. Longer rounds make it true.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from typing import Final
 
-from ringraft.games.points import PointSums, Sums
-from ringraft.responses import ratings
+from ringraft.games.points import NO_POINTS, PointSums, Sums
+from ringraft.responses import ratings as responses
+from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.statistics import Z_95, Interval, Tally, wilson
 
 ROUNDS_MIN: Final = 2
@@ -72,13 +74,27 @@ def warning(tally: Tally) -> str | None:
     )
 
 
-def mean_view(sums: Sums) -> ratings.Interval:
+def between(ratings: Ratings, agent: str, opponent: str) -> PointSums:
+    """Return the points of the rating games between two agents, from the side of the first."""
+    return ratings.points.get((agent, opponent), NO_POINTS) + ratings.points.get((opponent, agent), NO_POINTS).turned
+
+
+def own_scores(ratings: Ratings) -> dict[str, Sums]:
+    """Return each agent's scores in a game of one player, where the opponent has no influence on them."""
+    scores: dict[str, Sums] = defaultdict(Sums)
+    for (candidate, opponent), points in ratings.points.items():
+        scores[candidate] += points.candidate
+        scores[opponent] += points.opponent
+    return {agent: sums for agent, sums in scores.items() if sums.count >= ROUNDS_MIN}
+
+
+def mean_view(sums: Sums) -> responses.Interval:
     interval = mean(sums)
     value, low, high = (round(part, SHOWN_DIGITS) + 0.0 for part in (interval.value, interval.low, interval.high))
     return {"value": value, "low": low, "high": high}
 
 
-def match_view(points: PointSums) -> ratings.MatchPoints | None:
+def match_view(points: PointSums) -> responses.MatchPoints | None:
     """Return None for a match without points."""
     if points.rounds < ROUNDS_MIN:
         return None

@@ -123,7 +123,7 @@ class Tally:
     @property
     def turned(self) -> Tally:
         """The tally from the other side, in a game of two players."""
-        return replace(self, wins=self.losses, losses=self.wins)
+        return replace(self, wins=self.losses, losses=self.wins, points=self.points.turned)
 
     @property
     def at_worst(self) -> Tally:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import combinations
 from typing import Final, NamedTuple
 
+from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.state.training.match_counts import Shared, sum_shared
 from ringraft.state.training.milestones import is_of_milestone
 from ringraft.training.ratings.elo import Pairing
@@ -42,13 +43,14 @@ class Summed(NamedTuple):
     void: int = 0
     """Of all of them together."""
     is_of_milestone: bool = False
+    point_sums: PointSums = NO_POINTS
+    """Of all of them together."""
 
     @classmethod
     def of(cls, result: GameResult) -> Summed:
         played = result.counts, result.points, result.distinct, result.shared, result.void
-        return cls(
-            result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played, is_of_milestone(result.work_id)
-        )
+        details = is_of_milestone(result.work_id), result.point_sums
+        return cls(result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played, *details)
 
     def tally(self, counts: tuple[int, int, int]) -> Tally:
         """Return the sum of these results, given their counts from the side of either agent."""
@@ -97,6 +99,8 @@ class ResultSums:
         """The sum of all matches that an agent played against itself."""
         self.milestones: dict[str, dict[str, Tally]] = {}
         """The games of milestones, by candidate and opponent. They are in the contests too."""
+        self.points: dict[tuple[str, ...], PointSums] = {}
+        """In a game for points: those of the rating games, by candidate and opponent."""
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
@@ -114,6 +118,8 @@ class ResultSums:
                 candidate, opponent = one.agents
                 tallies = self.milestones.setdefault(candidate, {})
                 tallies[opponent] = tallies.get(opponent, Tally()) + one.tally(one.counts)
+            if one.point_sums.rounds and not one.is_gate:
+                self.points[one.agents] = one.point_sums + self.points.get(one.agents, NO_POINTS)
             if one.void:
                 self._void[self._sides(one.agents), one.is_gate] += one.void
             if one.counts is not None and not any(one.counts):

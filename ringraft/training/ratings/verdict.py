@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings import decline
+from ringraft.training.ratings import decline, points
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.measured import Score, direct_scores
 from ringraft.training.ratings.statistics import Interval
@@ -73,6 +73,8 @@ class Verdict:
     """The opponents that the best model has to play, if the verdict lacks games."""
     is_within_luck: bool = False
     """Both intervals are above 0, but not far enough for repeated looks."""
+    lacks_points: bool = False
+    """The rounds of a game for points are clearly won, but the mean points do not bear that out."""
     estimate: Interval | None = None
     """The gain by the ratings, if that is clearly more than the games show."""
     uneven_score: float | None = None
@@ -197,6 +199,10 @@ class _Evidence:
         oldest = earlier_best(until_model, self._run.bests, self._first, model)
         return earlier[-1] if self._places[earlier[-1].opponent] >= self._places[oldest] else None
 
+    def _lacks_points(self, model: str, played: Played) -> bool:
+        earned = points.between(self._ratings, model, played.opponent)
+        return points.is_unsupported(replace(played.score.tally, points=earned))
+
     def _judge(self, model: str, gain: Played, recent: Played | None, chance: float) -> Verdict:
         state = State.UNCLEAR
         if gain.score.is_clear_loss(chance):
@@ -204,6 +210,8 @@ class _Evidence:
         elif recent is None:
             state = State.UNCONFIRMED
         elif gain.score.is_clear_win(chance) and recent.score.is_clear_win(chance):
+            if self._lacks_points(model, gain) or self._lacks_points(model, recent):
+                return Verdict(state, model, gain, recent, lacks_points=True)
             state = State.GAINING
         elif gain.score.elo.low > 0 and recent.score.elo.low > 0:
             return Verdict(state, model, gain, recent, is_within_luck=True)

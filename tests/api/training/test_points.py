@@ -2,6 +2,7 @@
 
 import pytest
 
+from ringraft.base.outcomes import answer_text
 from ringraft.cli.training.loops import _history_table, _shown
 from ringraft.games import points
 from ringraft.training.planners.judging import Gate, MinScore
@@ -80,6 +81,30 @@ async def test_no_model_is_promoted_on_its_rounds_alone(run, kind, rounds, outco
     entry = status["history"][1]
     assert entry["score"] >= 0.8 and entry["outcome"] == outcome
     assert "the rounds and the points disagree" in status["warning"] and "deals_per_round" in status["warning"]
+
+
+async def test_the_curve_has_both_sides_points_against_the_anchor(run):
+    await run.loop(STEADY, 5, endless=True)
+    progress = await run.progress()
+    [row] = [row for row in progress["points"] if row["generation"] == 4]
+    assert (row["agent"], row["agent_points"]["value"]) == ("random", -18)
+    assert row["points"]["low"] < 54 < row["points"]["high"]
+    assert progress["verdict"]["answer"] == "Yes" and "mean_score" not in progress["verdict"]
+
+
+async def test_a_run_that_wins_rounds_and_loses_points_does_not_read_yes(run):
+    await run.loop(RECKLESS, 5, endless=True, gate=False, num_games=400, games_per_item=100)
+    verdict = (await run.progress())["verdict"]
+    assert verdict["answer"] == "Not clear" and "without a clear lead in points" in verdict["detail"]
+
+
+@pytest.mark.parametrize("run", [1], indirect=True)
+async def test_the_headline_of_one_player_is_the_mean_score_of_the_rating_games_that_count(run):
+    await run.loop([(7, 7)], 2, endless=True, gate=False)
+    verdict = (await run.progress())["verdict"]
+    assert "a mean score of 7 (7 to 7) at generation 2" in answer_text(verdict)
+    await run.post("/elo/exclude", config=KEY, node="w1")
+    assert (await run.progress())["points"] == []
 
 
 async def test_the_seats_are_no_number_of_players_in_a_request(run):
