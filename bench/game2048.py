@@ -14,7 +14,6 @@ import argparse
 import asyncio
 import json
 import math
-import resource
 import statistics
 import subprocess
 import time
@@ -28,6 +27,8 @@ from ringraft.training.ratings.statistics import Z_95
 
 GAME: Final = "game2048"
 Z_MAX: Final = 3.0
+GAMES_MIN: Final = 50
+"""The mean of fewer games is too far from a normal distribution."""
 
 
 async def train_models(directory: Path, seed: int) -> dict[str, Any]:
@@ -70,16 +71,13 @@ def main() -> None:
     parser.add_argument("--games", type=int, default=300, help="of each model outside ringraft")
     parser.add_argument("--keep", type=Path, metavar="DIR")
     options = parser.parse_args()
-    if options.games < 2:
-        parser.error("--games must be 2 or more")
+    if options.games < GAMES_MIN:
+        parser.error(f"--games must be {GAMES_MIN} or more")
     with data_directory(options.keep) as directory:
         began_s = time.monotonic()
         progress = asyncio.run(train_models(directory, options.seed))
-        used = resource.getrusage(resource.RUSAGE_CHILDREN)
         print(machine_line())
-        print(
-            f"the run took {time.monotonic() - began_s:.0f} s, and {used.ru_utime + used.ru_stime:.0f} s of processor"
-        )
+        print(f"the run took {time.monotonic() - began_s:.0f} s")
         print(verdict_text(progress["verdict"]))
         curve = progress["points"]
         print_comparison(curve, play_outside([directory / str(row["generation"]) for row in curve], options.games))
