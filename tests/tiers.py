@@ -38,7 +38,7 @@ TIERS = {
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",
-        "games/test_katago_example.py", "training/builtin/test_selfplay.py",
+        "games/test_katago_example.py", "training/builtin/test_selfplay.py", "worker/games/test_rounds.py",
         "worker/machine/test_cards.py", "run/test_trial.py",
         "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
         "worker/bundles/test_full_disk.py", "games/test_katago_setup.py",
