@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -25,7 +25,6 @@ from numpy.typing import NDArray
 from ringraft.training.ratings.elimination import Floats, Indexes
 from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Rating, Ratings
 from ringraft.training.ratings.likelihood import Contests, Covariance, Solution, solve, sum_by, void_shift
-from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SCALE, Z_95, between_two, is_uneven
 from ringraft.training.ratings.sums import Contest, ResultSums
 
@@ -45,11 +44,6 @@ class Fitted(NamedTuple):
     """In natural units, and only of rating games."""
     roots: Indexes
     void_elo: Floats
-
-
-def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) -> Ratings:
-    """Rate the results of one variant."""
-    return rate_sums(ResultSums(results), anchors)
 
 
 def rate_sums(

@@ -10,9 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.training.ratings import elimination, fit
-from ringraft.training.ratings.fit import rate, rate_sums
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.sums import ResultSums
 from tests.breadth import by_tier
+from tests.training.ratings.rating import rate
 from tests.training.ratings.simulated import chain, gated_run, match, played, ranking
 
 UNIT = 400 / math.log(10)

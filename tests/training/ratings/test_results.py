@@ -22,11 +22,11 @@ from ringraft.archive.store import Archive
 from ringraft.training.history import result_table
 from ringraft.training.history.result_table import ResultTable, digest_of
 from ringraft.training.history.results import Results
-from ringraft.training.ratings.fit import rate
 from ringraft.training.ratings.results import GameResult, identity, model_of
 from ringraft.training.stages.results import result_of
 from tests.breadth import examples
 from tests.node.fakes import sealed
+from tests.training.ratings.rating import rate
 
 MODEL = "ab" * 32
 agents = st.sampled_from(["random", "mcts-8", f"{MODEL}@32", "x", "y"])

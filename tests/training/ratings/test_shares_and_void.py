@@ -9,11 +9,12 @@ import pytest
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
-from ringraft.training.ratings.fit import rate, rate_sums
+from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, _log_likelihood, is_uneven
 from ringraft.training.ratings.sums import ResultSums
 from ringraft.training.stages.results import result_of
+from tests.training.ratings.rating import rate
 
 
 def played(candidate, opponent, places, players=2, at=1, node="w1"):

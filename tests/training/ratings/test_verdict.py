@@ -7,10 +7,10 @@ import pytest
 from ringraft.base.outcomes import verdict_text
 from ringraft.training.ratings import verdict as rule
 from ringraft.training.ratings.answers import view
-from ringraft.training.ratings.fit import rate
 from ringraft.training.ratings.measured import Score, measured_lead
 from ringraft.training.ratings.statistics import Tally
 from ringraft.training.ratings.verdict import Run, State, verdict
+from tests.training.ratings.rating import rate
 from tests.training.ratings.simulated import chain, match
 
 
