@@ -150,11 +150,11 @@ async def test_the_matrix_groups_a_long_run_and_opens_a_group(run, page, tmp_pat
 
 async def test_a_perfect_score_is_a_bound_and_the_fixed_agents_have_a_chart(run, page, tmp_path):
     sizes = {"num_games": 40, "games_per_item": 40, "judge_games": 2, "rating_share": 0}
-    await run.post("/loop/start", board_type="toy", generations=5, final_games=200, **sizes)
+    await run.post("/loop/start", board_type="toy", generations=7, final_games=200, **sizes)
     await run.until(lambda item: False)
     await archive(run.api.node)
     await page.go(f"#/training/{KEY}")
-    await page.shows("#verdict", "at least +687 Elo at generation 5")
+    await page.shows("#verdict", "at least +687 Elo at generation 7")
     await page.shows("#agents", "elo milestones")
     async for _ in each_look(page, tmp_path / "milestones"):
         assert len(await boxes(page, "#agents canvas")) == 1

@@ -11,10 +11,10 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ringraft.training.ratings.decline import WARM_UP_GENERATIONS
 from ringraft.training.ratings.verdict import earlier_best
 
-FIRST_GENERATIONS: Final = WARM_UP_GENERATIONS + 1
+FIRST_GENERATIONS: Final = 6
+"""Before that, even the first model is a recent ancestor, which a model may beat without any gain."""
 GROWTH: Final = 1.5
 GAMES_SHARE: Final = 0.04
 """A milestone has this share of the games since the last one, and at least as many as one generation."""

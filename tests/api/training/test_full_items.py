@@ -62,7 +62,7 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
 @both_kinds
 async def test_a_milestone_has_one_item_for_each_opponent(run, kind):
     await run.post("/loop/start", **TOY, **kind)
-    await run.until_after(5, "evaluation")
+    await run.until_after(7, "evaluation")
     games = [item["config"]["num_games"] for item in run.seen if MILESTONE_PART in item["work_id"]]
     assert sorted(games) == [200, 200, 400, 800]
 

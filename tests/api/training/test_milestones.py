@@ -34,12 +34,12 @@ async def to_the_end(run):
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_the_best_model_plays_a_milestone_each_time_the_run_has_grown_by_half(run, kind):
-    await run.start(kind)
-    await run.until_after(7, "evaluation")
-    assert pairs_played(run) == {(4, 2), (4, 1), (4, "random"), (6, 4), (6, 1), (6, "random")}
+    await run.start(kind, generations=11)
+    await run.until_after(10, "evaluation")
+    assert pairs_played(run) == {(6, 4), (6, 1), (6, "random"), (9, 6), (9, 1), (9, "random")}
     shown = await progress(run)
     rows = [(row["generation"], row["agent"] or row["opponent_generation"]) for row in shown["milestones"]]
-    assert rows == [(4, 1), (4, 2), (4, "random"), (6, 1), (6, 4), (6, "random")]
+    assert rows == [(6, 1), (6, 4), (6, "random"), (9, 1), (9, 6), (9, "random")]
 
 
 async def test_a_short_loop_without_rating_games_is_measured_at_its_end_and_its_final_match_counts(run):
@@ -61,11 +61,11 @@ async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
 
 async def test_a_rollback_drops_the_later_milestones_and_makes_one_due(run):
     await run.post("/loop/start", **TOY, **SIZES, endless=True)
-    await run.until_after(7, "evaluation")
-    await run.post(f"/models/{KEY}/rollback", to=5)
-    assert (await progress(run))["verdict"]["generation"] == 4
-    await run.until_after(9, "evaluation")
-    assert {(8, 4), (8, 1)} <= pairs_played(run) and (await progress(run))["verdict"]["generation"] == 8
+    await run.until_after(10, "evaluation")
+    await run.post(f"/models/{KEY}/rollback", to=8)
+    assert (await progress(run))["verdict"]["generation"] == 6
+    await run.until_after(12, "evaluation")
+    assert {(11, 6), (11, 1)} <= pairs_played(run) and (await progress(run))["verdict"]["generation"] == 11
 
 
 async def test_a_second_loop_is_measured_against_the_first_model_of_the_run(run):

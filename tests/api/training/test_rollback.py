@@ -65,9 +65,9 @@ class Run:
     async def post(self, path, **body):
         return await ok(self.api.post(path, body))
 
-    async def start(self, kind):
+    async def start(self, kind, generations=7):
         if kind != "campaign":
-            more = {"endless": True} if kind == "endless" else {"generations": 7, "final_games": 2}
+            more = {"endless": True} if kind == "endless" else {"generations": generations, "final_games": 2}
             return await self.post("/loop/start", **TOY, **SIZES, **more)
         await self.post("/campaigns", work_type="selfplay", config=TOY, item_units=2, priority=10)
         judge = {"judge": {"num_games": 2, "games_per_round": 2, "gate": False}}
