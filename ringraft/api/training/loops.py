@@ -54,7 +54,7 @@ from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
-from ringraft.training.controller.sizes import size_warnings
+from ringraft.training.controller.sizes import SIZES, default_origins, size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
@@ -177,7 +177,12 @@ class Loops(plans.Plans):
             if shape.work_type == GAMES:
                 for node in (tables.nodes[node_id] for node_id in able_workers(tables, shape)):
                     items_at_once += WHOLE_GPU // max(1, share_of(shape.requirements, node.capabilities, node.slots))
-        return list(size_warnings(LoopSettings.of(config), game_catalog.of_config(tables, config), items_at_once))
+        settings, game = LoopSettings.of(config), game_catalog.of_config(tables, config)
+        if call.request.path.endswith("/start") and not call.body.get(continuation.KEEP):
+            origins = default_origins(settings, game.loop_defaults, call.body)
+        else:
+            origins = {name: "as the run had it before" for name in SIZES if name not in call.body}
+        return list(size_warnings(settings, game, items_at_once, origins))
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))

@@ -1,10 +1,17 @@
 """The sizes of items, matches and generations in a game with ``parallel_games``."""
 
+import itertools
+import re
+
 import pytest
 
+from ringraft.api.games import game_catalog
+from ringraft.games.item_sizes import default_generation
+from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.scheduling import claims, hangs
 from ringraft.state.commands import Claim
 from ringraft.state.training.milestones import MILESTONE_PART
+from ringraft.training.controller.sizes import default_origins, size_warnings
 from ringraft.training.history.loops import settings_of
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control
@@ -152,7 +159,8 @@ async def test_a_generation_stays_within_what_the_user_has_set(run, settings, ga
 @pytest.mark.parametrize(
     ("settings", "name", "advice"),
     [
-        (ENDLESS | {"games_per_item": 100}, "games_per_item", {"games_per_item": FULL}),
+        (ENDLESS | {"games_per_item": 100, "num_games": FULL}, "games_per_item", {"games_per_item": FULL}),
+        (WITH_END | {"num_games": 3 * FULL + 32}, "num_games", {"num_games": 4 * FULL}),
         (ENDLESS | {"num_games": 400}, "num_games", {"num_games": GENERATION}),
         (WITH_END | {"num_games": 2 * FULL}, "num_games", {"num_games": 4 * FULL}),
         (ENDLESS | {"num_games": FULL, "max_lag": 0}, "num_games", {"num_games": 4 * FULL}),
@@ -168,3 +176,42 @@ async def test_a_setting_that_does_not_fit_gets_advice_that_works(run, settings,
     assert started["warnings"] == [Naming(name, settings[name], *(f"{key}={value}" for key, value in advice.items()))]
     await run.post("/loop/cancel", id=started["id"])
     assert (await run.post("/loop/start", **TOY, **settings | advice))["warnings"] == []
+
+
+async def test_a_value_that_the_request_lacks_says_where_it_came_from(run):
+    started = await run.post("/loop/start", **TOY, **ENDLESS, window_games=500)
+    sized = [warning for warning in started["warnings"] if "; give" in warning]
+    assert sized == [
+        Naming("num_games is 500 (the default, limited by window_games)", f"num_games={GENERATION}"),
+        Naming("window_games is 500, but", f"window_games={GENERATION}"),
+    ]
+    changed = await run.post("/loop/set", id=started["id"], window_games=GENERATION)
+    assert any("num_games is 500 (as the run had it before)" in warning for warning in changed["warnings"])
+
+
+async def test_following_the_advice_once_ends_all_warnings_of_sizes(run):
+    game = game_catalog.of_config(run.tables, TOY)
+
+    def started(request, defaults, places):
+        config = with_defaults(defaults, request)
+        settings = LoopSettings.of(config | default_generation(game, config))
+        return settings, list(size_warnings(settings, game, places, default_origins(settings, defaults, request)))
+
+    sizes = (500, FULL + 32, 5 * FULL)
+    choices = [
+        [ENDLESS, WITH_END, ENDLESS | {"max_lag": 0}],
+        [{}, *({"games_per_item": games} for games in (100, 1500, 2000))],
+        [{}, *({"num_games": games} for games in sizes)],
+        [{}, *({"lead_games": games} for games in sizes)],
+        [{}, {"window": 2}, {"window": 5}, *({"window_games": games} for games in sizes)],
+    ]
+    game_defaults = [{}, {"num_games": 400, "lead_games": 800, "window_games": 1000}]
+    for *parts, defaults, places in itertools.product(*choices, game_defaults, (0, 2, 12, 400)):
+        request = {name: value for part in parts for name, value in part.items()}
+        settings, warnings = started(request, defaults, places)
+        advice = {name: int(value) for name, value in re.findall(r"(\w+)=(\d+)", " ".join(warnings))}
+        if "window_games" in advice:
+            request.pop("window", None)
+        settings, warnings = started(request | advice, defaults, places)
+        assert warnings == [], (request, defaults, places, advice)
+        assert not 0 < settings.lead_games < settings.num_games
