@@ -102,7 +102,8 @@ JUDGING_FIELDS: Final[Mapping[str, Field]] = {
     ),
     "rating_share": Field(
         Number(0, 0.5),
-        f"The share of all games in which the best model plays earlier ones, to be rated. Default: {RATING_SHARE}.",
+        f"The share of all games in which the best model plays earlier ones, to be rated. "
+        f"They are at most 400 a generation. Default: {RATING_SHARE}.",
     ),
 }
 """The fields that loops and campaigns have in common for judging a model."""
