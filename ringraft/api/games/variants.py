@@ -138,6 +138,33 @@ def model_key(tables: Tables, given: str) -> str:
     return given if is_used(tables, given) else resolved(tables, given)
 
 
+def namesakes(tables: Tables, key: str) -> list[str]:
+    """Return the runs that have the name of the run ``key`` in the other variants of its game."""
+
+    def game_and_name(run: str) -> tuple[str, str]:
+        variant, _, name = run.partition(SEPARATOR)
+        return game_name(variant.rpartition("_")[0]), name
+
+    runs = {*tables.configs, *tables.lineages, *tables.datasets, *(loop.key for loop in tables.loops.values())}
+    return sorted(run for run in runs - {key} if SEPARATOR in run and game_and_name(run) == game_and_name(key))
+
+
+def namesakes_hint(tables: Tables, key: str) -> str:
+    """Return the end of an error that names the ``namesakes`` of a missing run; empty if it has none."""
+    runs = namesakes(tables, key)
+    return f"; another variant has a run of that name: write {' or '.join(runs[:NAMES_SHOWN])}" if runs else ""
+
+
+def key_to_read(tables: Tables, given: str) -> str:
+    """Like ``model_key``, but ``GAME:NAME`` finds the only variant that has such a run. Raises Problem."""
+    key, game = model_key(tables, given), given.partition(SEPARATOR)[0]
+    if is_used(tables, key) or any(loop.key == key for loop in tables.loops.values()):
+        return key
+    runs = namesakes(tables, key)
+    board_types = [run.partition(SEPARATOR)[0].rpartition("_")[0] for run in runs]
+    return runs[0] if len(runs) == 1 and game in (board_types[0], game_name(board_types[0])) else key
+
+
 def is_used(tables: Tables, key: str) -> bool:
     """Whether a variant or an experiment has games or models."""
     return key in tables.configs or key in tables.lineages or key in tables.datasets
@@ -153,6 +180,8 @@ def used_key(tables: Tables, given: str) -> str:
 
 def _alternatives(tables: Tables, key: str) -> str:
     """The end of an error that says what the variant of an unused key has instead."""
+    if hint := namesakes_hint(tables, key):
+        return hint
     variant, _, experiment = key.partition(SEPARATOR)
     used = {*tables.configs, *tables.lineages, *tables.datasets}
     others = sorted(one for one in used if one.startswith(variant + SEPARATOR))

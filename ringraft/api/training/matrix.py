@@ -27,7 +27,8 @@ async def get_matrix(call: Call) -> Matrix:
     first, last = call.query.get("first", 1), call.query.get("last", GENERATION_MAX)
     if last < first:
         raise problem_from_faults([Fault("?last", f"is {last}, which is before first ({first}); swap the two")])
-    key = variants.used_key(call.node.replica.machine.tables, call.query["config"])
+    tables = call.node.replica.machine.tables
+    key = variants.used_key(tables, variants.key_to_read(tables, call.query["config"]))
     line = await line_of(call, key)
     size = call.query.get("size", SIZE_DEFAULT)
     tables = call.node.replica.machine.tables

@@ -80,7 +80,7 @@ async def newest_generation(call: Call, key: str) -> int:
 async def progress(call: Call) -> Progress:
     key, node = call.query["config"], call.node
     with contextlib.suppress(Problem):
-        key = variants.model_key(node.replica.machine.tables, key)
+        key = variants.key_to_read(node.replica.machine.tables, key)
     now_ms = node.clock.wall_ms()
     since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
     line = await line_of(call, key)

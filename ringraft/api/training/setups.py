@@ -32,7 +32,8 @@ def key_of_name(tables: Tables, variant: str, name: str) -> str:
     if key not in known:
         names = ", ".join(known[:NAMES_SHOWN])
         hint = f"its runs are {names}" if known else "start one with `ringraft loop start`"
-        raise Problem("not_found", f"{variant} has no run {shown(name)}; {hint}")
+        ending = variants.namesakes_hint(tables, key) or f"; {hint}"
+        raise Problem("not_found", f"{variant} has no run {shown(name)}{ending}")
     return key
 
 

@@ -229,7 +229,8 @@ async def _progress_of(target: Target, run: RunName | None) -> tuple[Answer, lis
     found = await Ratings(target.client).progress(known[0] if run is None else run.run)
     experiments = [key for key in known if key.startswith(f"{found['config']}:")]
     if found["config"] not in known:
-        others = ", ".join((experiments or known)[:5])
+        namesakes = [key for key in known if run and key.startswith(run.game) and key.endswith(f":{run.name}")]
+        others = ", ".join((namesakes or experiments or known)[:5])
         raise CommandFailed(ExitCode.ERROR, f"{run} has no models; try {others}")
     if experiments and not found["models"]:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")

@@ -160,13 +160,27 @@ def _hours(hours: float) -> str:
     return f"{max(hours, 0.0001):.4f}" if 0 < hours < 0.1 else f"{hours:.2f}"
 
 
+def _rival(verdict: Body, rows: list[Body]) -> str:
+    """Return the name of the run whose match against the top one the verdict lacks."""
+    top = next(row for row in rows if row["name"] == verdict["top"])
+    rivals = [row for row in rows if row is not top and row["elo"] is not None]
+    if verdict["state"] == "unlinked":
+        wanted = [row["name"] for row in rivals if row["difference"] is None]
+    elif verdict["state"] == "different_params":
+        wanted = [row["name"] for row in rivals if row["params"] != top["params"]]
+    else:  # The detail ends with the rival, which it describes in words if that has no name.
+        wanted = [row["name"] for row in rivals if verdict["detail"].endswith(f" of {row['name']}.")]
+        wanted += [row["name"] for row in rivals if row["name"] == UNNAMED]
+    return str(wanted[0] if wanted else rivals[0]["name"])
+
+
 def _notes(found: Body) -> list[str]:
     verdict, rows = found["verdict"], found["experiments"]
     lines = [f"{verdict['answer']}. {verdict['detail']}", *filter(None, [verdict["warning"]])]
     for played in found["matches"]:
         lines += _match_lines(played)
     if verdict["state"] in ("unlinked", "different_params", "unclear"):
-        names = [one["name"] for one in rows] if len(rows) == 2 else ["NAME", "NAME"]
+        names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
         runs = " ".join(_run_of(found["config"], name) for name in names)
         lines.append(f"To play their best models: ringraft elo match {runs} --wait")
     if all(one["dollars"] is None for one in rows):
@@ -200,6 +214,10 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
       ringraft elo match hex8:baseline hex8:wide --games 400 --wait
       ringraft elo match hex8@40 hex8@1
     """
+    if setting := next((word for word in (game, *others) if "=" in word), None):
+        name, _, value = setting.partition("=")
+        option = f"--games {value}" if name in ("games", "num_games") else "--games N for the number of games"
+        raise click.UsageError(f"{setting} is no run, and elo match takes no settings; give {option}")
     generations = None
     if len(others) == 1:
         if "@" in game + others[0]:

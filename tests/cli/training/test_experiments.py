@@ -39,3 +39,27 @@ async def test_experiments_are_compared_and_a_match_is_followed_to_its_verdict(r
         assert (code, json.loads(stdout)["verdict"]["answer"]) == (0, "wide is stronger")
         code, _, stderr = await run("compare", "hex5", "wdie")
         assert code != 0 and "has no run" in stderr and "wide" in stderr
+
+
+async def test_a_comparison_of_three_runs_names_the_pair_that_has_not_played(run_at):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        for name, model, wins in (("deep", A, 34), ("wide", B, 28), ("thin", "c" * 64, 20)):
+            await generation(api, name, model)
+            await games(api, f"{model}@8", "random", wins, 40 - wins)
+        await games(api, f"{A}@8", f"{B}@8", 30, 10)
+        _, stdout, _ = await asyncio.to_thread(run_at, node.url, "elo", "compare", "hex5")
+        assert "ringraft elo match hex5_2p:deep hex5_2p:thin" in stdout
+
+
+async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(run_at):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+
+        def run(*words):
+            return asyncio.to_thread(run_at, node.url, "elo", *words)
+
+        await ok(api.post("/loop/start", {"board_type": "square6", "name": "t", "endless": True, "num_players": 3}))
+        assert (await ok(api.get("/training/progress?config=square6:t")))["config"] == "square6_3p:t"
+        assert (await ok(api.get("/training/progress?config=square6_2p:t")))["config"] == "square6_2p:t"
+        assert "write square6_3p:t" in (await run("match", "square6:t@3", "square6:t@2"))[2]
+        await ok(api.post("/loop/start", {"board_type": "square6", "name": "t", "endless": True, "num_players": 4}))
+        assert "write square6_3p:t or square6_4p:t" in (await run("matrix", "square6:t"))[2]

@@ -59,6 +59,7 @@ REFUSED = {
     "elo progress nim --config go": "nim and --config go",
     "elo match nim@4 random": "gauntlet start",
     "elo match nim:a nim:a": "one run twice",
+    "elo match nim:a nim:b num_games=600": "give --games 600",
     "elo match nim:a nim:b nim:c": "exactly two runs",
     "gauntlet start nim:a promote=true": "not of nim:a",
     "tournament start nim:a": "write nim",
