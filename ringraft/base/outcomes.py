@@ -8,6 +8,13 @@ from typing import Any, Final
 ELO_SHOWN_MAX: Final = 1200.0
 """The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
 RUNS_SHOWN: Final = 5
+AHEAD_OF_FIRST: Final = "Clearly stronger than generation"
+NO_GAIN_SHOWN: Final = "No gain was shown"
+EXACT_ANSWERS: Final = {AHEAD_OF_FIRST: "Stronger, recent gain not confirmed", NO_GAIN_SHOWN: "No gain shown"}
+"""A verdict's detail that begins with one of these keys is its own answer, and the value is its short form.
+
+The ``answer`` of its state would mislead there, but programs may rely on it.
+"""
 
 ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
@@ -78,18 +85,26 @@ def score_text(score: Mapping[str, Any]) -> str:
     return f"{mean_text(score['points'])} at generation {score['generation']}"
 
 
+def short_answer(verdict: Mapping[str, Any]) -> str:
+    """Return the answer to whether the models are getting stronger, in a few words."""
+    exact = (answer for start, answer in EXACT_ANSWERS.items() if verdict.get("detail", "").startswith(start))
+    return next(exact, str(verdict["answer"]))
+
+
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
     if (score := verdict.get("mean_score")) and not verdict.get("fall"):
         return f"{verdict['answer']}, a mean score of {score_text(score)}"
     gain = None if verdict.get("fall") else verdict["gain"]
     if not gain:
-        return str(verdict["answer"])
-    return f"{verdict['answer']}, {elo_text(gain)} at generation {verdict['generation']}"
+        return short_answer(verdict)
+    return f"{short_answer(verdict)}, {elo_text(gain)} at generation {verdict['generation']}"
 
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """That answer, and its reason."""
+    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)):
+        return str(verdict["detail"])
     return f"{answer_text(verdict)}. {verdict['detail']}"
 
 

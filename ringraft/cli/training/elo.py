@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import elo_text, even_text, score_text
+from ringraft.base.outcomes import elo_text, even_text, score_text, short_answer
 from ringraft.base.run_name import RunName, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -181,7 +181,7 @@ async def progress(target: Target, run: RunName | None) -> None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
     bounds: Answer = None if verdict.get("fall") else verdict["gain"]
     gain = bounds and f"{elo_text(bounds)} at generation {verdict['generation']}"
-    fields = [("run", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
+    fields = [("run", found["config"]), ("stronger", short_answer(verdict)), ("gain", gain), ("why", verdict["detail"])]
     if "mean_score" in verdict:
         fields.insert(2, ("mean score", score_text(verdict["mean_score"])))
     answer = {"config": found["config"], "best": found["best"], **verdict}

@@ -73,3 +73,27 @@ def league_view(tables: Tables, loop: LoopRecord, league: League) -> list[League
             }
         )
     return rows
+
+
+def target_sentences(tables: Tables, loop: LoopRecord | None) -> list[str]:
+    """Return an exploiter's score against each member that it plays; empty if the loop plays its own models too."""
+    record = None if loop is None else tables.leagues.get(loop.loop_id)
+    if loop is None or record is None:
+        return []
+    played = [row for row in league_view(tables, loop, record.league) if row["share"]]
+    if any(row["kind"] in ("best", "earlier") for row in played):
+        return []
+    scores = [
+        f"{row['score']:.2f} against its target {_target_name(row)} in {row['games']:,} recent games"
+        for row in played
+        if row["score"] is not None
+    ]
+    if not scores:
+        return []
+    return [f"It scores {' and '.join(scores)}, where 0.5 is even. The other figures compare its own models."]
+
+
+def _target_name(row: LeagueRow) -> str | None:
+    if row["kind"] == "model":
+        return row["name"] or (f"{row['run']}@{row['generation']}" if row["run"] else row["agent"])
+    return row["run"] or row["agent"]

@@ -17,7 +17,9 @@ from ringraft.state.training import generations, milestones
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR, key_of
 from ringraft.state.training.protection import check_of, fall_of
+from ringraft.training.history.experiments import newest_loop
 from ringraft.training.history.generations import generation_view
+from ringraft.training.history.league import target_sentences
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import points
@@ -72,6 +74,8 @@ class Line:
     playing: str | None = None
     is_training: bool = False
     """These three are as in ``Run``."""
+    targets: Sequence[str] = ()
+    """The sentences on an exploiter's scores against its targets."""
     is_solo: bool = False
     """Whether the game has one player."""
 
@@ -99,6 +103,7 @@ async def read_lines(
     in_gate = {key: _in_gate(tables, key, rows[-GATES_MAX:]) for key, (rows, _) in zip(keys, trained, strict=True)}
     playing = {key: (milestones.playing_model(tables, key) or b"").hex() or None for key in keys}
     training = _runs_in_training(tables)
+    targets = {key: target_sentences(tables, newest_loop(tables, key)) for key in keys}
     is_solo = (game := game_of_variant(tables, variant)) is not None and game.declaration.seats == 1
 
     def build() -> list[Line]:
@@ -110,7 +115,9 @@ async def read_lines(
             line = _with_recorded(line, tables, key, numbers, limit)
             line = replace(line, fall=fall_of(tables, key), check=check_of(tables, key))
             line = with_bests(line, tables, key)
-            line = replace(line, playing=playing[key], is_training=key in training, is_solo=is_solo)
+            line = replace(
+                line, playing=playing[key], is_training=key in training, targets=targets[key], is_solo=is_solo
+            )
             lines.append(replace(line, rows=line.rows[-limit:], ratings_age_s=round(age_s), in_gate=in_gate[key]))
         return lines
 
@@ -187,15 +194,15 @@ def _verdict_on_games(line: Line) -> Verdict:
     found = verdict(line.ratings, run)
     if (fall := line.fall) is not None:
         alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
-        shown = view(replace(found, state=State.LOSING), numbers, run, line.key, in_gate, alarm)
+        shown = view(replace(found, state=State.LOSING), numbers, run, line.key, in_gate, alarm, line.targets)
         return {**shown, "fall": "confirmed"}
     if (check := line.check) is not None and check.step:
         alarm = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
         if found.state is State.GAINING:
             found = replace(found, state=State.UNCLEAR)
-        shown = view(found, numbers, run, line.key, in_gate, f"{alarm}, which extra games will check.")
+        shown = view(found, numbers, run, line.key, in_gate, f"{alarm}, which extra games will check.", line.targets)
         return {**shown, "fall": "suspected"}
-    return view(found, numbers, run, line.key, in_gate)
+    return view(found, numbers, run, line.key, in_gate, targets=line.targets)
 
 
 class Verdicts:

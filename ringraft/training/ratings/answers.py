@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from ringraft.base.outcomes import elo_text, even_note, record_text
+from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, elo_text, even_note, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings.points import LONGER_ROUNDS
 from ringraft.training.ratings.statistics import Interval
@@ -20,6 +20,10 @@ ANSWERS: Final = {
     State.PLATEAU: "Not lately",
     State.LOSING: "No",
 }
+SETTLING_GAMES: Final = 1000
+"""A match of so many games measures a small lead to about 22 Elo."""
+REJECTIONS_MIN: Final = 3
+"""A run that is still training gets advice on its gate once so many models have failed to replace its first."""
 
 
 def interval_view(found: Interval | None) -> ratings.Interval | None:
@@ -27,13 +31,21 @@ def interval_view(found: Interval | None) -> ratings.Interval | None:
 
 
 def view(
-    found: Verdict, generations: Mapping[str, int], run: Run, key: str, in_gate: int = 0, alarm: str = ""
+    found: Verdict,
+    generations: Mapping[str, int],
+    run: Run,
+    key: str,
+    in_gate: int = 0,
+    alarm: str = "",
+    targets: Sequence[str] = (),
 ) -> ratings.Verdict:
     """``generations`` has the number of each model's agent, and ``key`` names the run.
 
     ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
+    ``targets`` are the sentences on an exploiter's scores, which follow the answer.
     """
     gain, recent = found.gain, found.recent
+    opening = [alarm] if alarm else []
     if found.model is None:
         sentences = ["A rating needs a finished match." if generations else "No training has finished."]
     elif found.uneven_score is not None:
@@ -42,14 +54,24 @@ def view(
     elif gain is None and not found.unplayed:
         rejections = _rejections(found, run, in_gate) or ["No newer model is rated yet."]
         sentences = [f"Generation {generations[found.model]} is the best.", *rejections]
+        if found.state is State.TOO_EARLY and found.newer > in_gate:
+            has_stopped = not (run.is_training or in_gate)
+            if has_stopped and not alarm:
+                opening = [f"{NO_GAIN_SHOWN}, and the run is not training."]
+            if has_stopped or found.newer - in_gate >= REJECTIONS_MIN:
+                sentences.append("A short gate can miss a small gain, so train on with a larger `judge_games`.")
     else:
         sentences = _scores(found, generations, has_alarm=bool(alarm))
+        if found.state is State.UNCLEAR and found.beats_first and not alarm:
+            headline, next_step = _ahead_of_first(found, generations, key)
+            opening = [headline]
+            sentences.append(next_step)
         sentences += _missing_games(found, generations, run, key)
         sentences += _rejections(found, run, in_gate)
     answer: ratings.Verdict = {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
-        "detail": " ".join([alarm, *sentences] if alarm else sentences),
+        "detail": " ".join([*opening, *targets, *sentences]),
         "generation": generations.get(found.model or ""),
         "gain": interval_view(gain.score.elo) if gain else None,
         "first_generation": generations[gain.opponent] if gain else None,
@@ -86,6 +108,24 @@ def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) 
     if found.estimate is not None:
         sentences.append(f"The ratings estimate {round(found.estimate.value):+d} Elo, which is clearly too high.")
     return sentences
+
+
+def _ahead_of_first(found: Verdict, generations: Mapping[str, int], key: str) -> tuple[str, str]:
+    """Return the answer for a clear gain that may have ended, and a sentence on what would settle that."""
+    assert found.model and found.gain and found.recent
+    own, first, earlier = (generations[model] for model in (found.model, found.gain.opponent, found.recent.opponent))
+    ahead = f"{AHEAD_OF_FIRST} {first}, by {_elo(found.gain.score.elo)} at generation {own}"
+    step = found.recent.score.elo
+    newer_milestone = "The milestone of a newer best model would settle whether the run still gains."
+    if step.high < 0:
+        return f"{ahead}, but it lost to generation {earlier}.", newer_milestone
+    if step.low > 0 and not found.is_within_luck:
+        return f"{ahead}, but no gain since then is confirmed.", newer_milestone
+    command = f"ringraft elo match {key}@{own} {key}@{earlier} --games {SETTLING_GAMES} --wait"
+    return (
+        f"{ahead}, but the recent gain, since generation {earlier}, is not confirmed.",
+        f"More games would settle that step: `{command}` plays them and gives its own answer.",
+    )
 
 
 def _missing_games(found: Verdict, generations: Mapping[str, int], run: Run, key: str) -> list[str]:

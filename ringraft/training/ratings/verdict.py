@@ -71,6 +71,8 @@ class Verdict:
     """The number of models that are newer than the best one."""
     unplayed: tuple[str, ...] = ()
     """The opponents that the best model has to play, if the verdict lacks games."""
+    beats_first: bool = False
+    """The win against the first model is clear, whatever the recent games show."""
     is_within_luck: bool = False
     """Both intervals are above 0, but not far enough for repeated looks."""
     lacks_points: bool = False
@@ -204,6 +206,7 @@ class _Evidence:
         return points.is_unsupported(replace(played.score.tally, points=earned))
 
     def _judge(self, model: str, gain: Played, recent: Played | None, chance: float) -> Verdict:
+        beats_first = gain.score.is_clear_win(chance) and not self._lacks_points(model, gain)
         state = State.UNCLEAR
         if gain.score.is_clear_loss(chance):
             state = State.LOSING
@@ -214,5 +217,5 @@ class _Evidence:
                 return Verdict(state, model, gain, recent, lacks_points=True)
             state = State.GAINING
         elif gain.score.elo.low > 0 and recent.score.elo.low > 0:
-            return Verdict(state, model, gain, recent, is_within_luck=True)
-        return Verdict(state, model, gain, recent)
+            return Verdict(state, model, gain, recent, beats_first=beats_first, is_within_luck=True)
+        return Verdict(state, model, gain, recent, beats_first=beats_first)

@@ -276,6 +276,8 @@ class _Trial:
         self._runs = itertools.count()
         self._selfplay_s = 0.0
         """The time of the last run of ``_selfplay``. It has a model if the game trains one."""
+        self._selfplay_row = 0
+        """The place of that run among the report's steps."""
 
     def setup(self) -> bool:
         """Run the setup command, if there is one. Return False if it failed."""
@@ -337,8 +339,12 @@ class _Trial:
         declared, options = self._game.stages["selfplay"], self._options
         takes_size = "num_games" in declared.placeholders
         may_advise = takes_size and declared.parallel_games is None
-        is_slow = self._selfplay_s >= timing.FIXED_S_MIN
-        if not options.full_load and not (options.times_sizes and may_advise and is_slow):
+        if not options.full_load and not (options.times_sizes and may_advise):
+            return
+        if not options.full_load and self._selfplay_s < timing.FIXED_S_MIN:
+            row = self._report.steps[self._selfplay_row]
+            note = f"under {timing.FIXED_S_MIN:g} s, so not timed at several sizes: raise --games for that"
+            self._report.steps[self._selfplay_row] = replace(row, detail=f"{row.detail}; {note}")
             return
         name = self._named(FULL_LOAD if options.full_load else TIMING)
         loop_games = timing.loop_item_games(self._game)
@@ -562,7 +568,7 @@ class _Trial:
         result, train = self._run(name, "selfplay", config), self._game.stages.get("train")
         if result is None:
             return []
-        self._selfplay_s = self._report.steps[-1].seconds
+        self._selfplay_s, self._selfplay_row = self._report.steps[-1].seconds, len(self._report.steps) - 1
         rows = result.get("rows")
         self._totals["total_games"] += result["games"]
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0

@@ -197,6 +197,16 @@ async def test_an_exploiter_has_no_gate_against_itself_unless_it_asks_for_one(ru
         await run.post("/work/complete", **await run.report(item))
     assert run.tables.configs[KEY].model.hex() == run.model(best)
     assert (await run.pool())[-1]["score"] == pytest.approx(0.75, abs=0.05)
+    detail = (await run.api.get(f"/training/progress?config={KEY}"))[1]["verdict"]["detail"]
+    score = f"{(await run.pool())[-1]['score']:.2f} against its target greedy"
+    assert score in detail
+
+
+async def test_a_run_that_also_plays_itself_has_no_target(run):
+    await run.begin("endless", league=["greedy"], league_share=0.5, league_size=0)
+    await run.until_after(3, "training")
+    assert (await run.pool())[-1]["games"]
+    assert "target" not in (await run.api.get(f"/training/progress?config={KEY}"))[1]["verdict"]["detail"]
 
 
 async def test_a_member_can_be_given_and_is_shown_by_its_name(run):

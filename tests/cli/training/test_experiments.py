@@ -57,9 +57,9 @@ async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(
         def run(*words):
             return asyncio.to_thread(run_at, node.url, "elo", *words)
 
-        await ok(api.post("/loop/start", {"board_type": "square6", "name": "t", "endless": True, "num_players": 3}))
-        assert (await ok(api.get("/training/progress?config=square6:t")))["config"] == "square6_3p:t"
-        assert (await ok(api.get("/training/progress?config=square6_2p:t")))["config"] == "square6_2p:t"
-        assert "write square6_3p:t" in (await run("match", "square6:t@3", "square6:t@2"))[2]
-        await ok(api.post("/loop/start", {"board_type": "square6", "name": "t", "endless": True, "num_players": 4}))
-        assert "write square6_3p:t or square6_4p:t" in (await run("matrix", "square6:t"))[2]
+        await ok(api.post("/loop/start", {"board_type": "maedn", "name": "t", "endless": True, "num_players": 3}))
+        assert (await ok(api.get("/training/progress?config=maedn:t")))["config"] == "maedn_3p:t"
+        assert (await ok(api.get("/training/progress?config=maedn_2p:t")))["config"] == "maedn_2p:t"
+        assert "write maedn_3p:t" in (await run("match", "maedn:t@3", "maedn:t@2"))[2]
+        await ok(api.post("/loop/start", {"board_type": "maedn", "name": "t", "endless": True, "num_players": 4}))
+        assert "write maedn_3p:t or maedn_4p:t" in (await run("matrix", "maedn:t"))[2]

@@ -60,7 +60,7 @@ def test_the_gain_is_that_of_the_milestone_alone_and_an_inflated_curve_is_named(
 
 def test_a_perfect_score_is_a_lower_bound_and_both_scores_are_given():
     answer = shown([*chain(9, 39, 1), *ninth((200, 0), (61, 59))], run_of(9))
-    assert verdict_text(answer).startswith("Not clear, at least +687 Elo at generation 9.")
+    assert verdict_text(answer).startswith("Clearly stronger than generation 1, by at least +687 Elo at generation 9,")
     assert answer["gain"]["value"] == answer["gain"]["low"] and "won 61, drew 0 and lost 59" in answer["detail"]
     assert "too high" not in answer["detail"]
 
@@ -145,3 +145,32 @@ def test_two_agents_are_compared_by_their_own_games_from_either_side():
     ratings = rate([*chain(3, 30, 10), match("g2", "g0", 40, 0, gate=True)])
     assert measured_lead(ratings, "g2", "g0") is None
     assert measured_lead(ratings, "g0", "g1").value == pytest.approx(-190.85)
+
+
+@pytest.mark.parametrize(
+    ("count", "recent", "doubt", "next_step"),
+    [
+        (9, (62, 58), "the recent gain, since generation 6, is not confirmed", "elo match hex8_2p@9 hex8_2p@6 --games"),
+        (9, (30, 90), "it lost to generation 6", "milestone of a newer best model"),
+        (19, (80, 40), "no gain since then is confirmed", "milestone of a newer best model"),
+    ],
+)
+def test_a_clear_gain_over_the_first_model_is_said_first(count, recent, doubt, next_step):
+    answer = shown([*chain(count, 30, 10), *ninth((50, 10), recent)], run_of(count))
+    headline, rest = verdict_text(answer).split(". ", 1)
+    assert headline.startswith("Clearly stronger than generation 1, by +280 Elo") and headline.endswith(doubt)
+    assert next_step in rest and (answer["state"], answer["answer"]) == ("unclear", "Not clear")
+
+
+def test_a_run_without_a_gain_is_not_called_stronger():
+    text = verdict_text(shown([*chain(9, 20, 20), *ninth((32, 28), (62, 58))], run_of(9)))
+    assert text.startswith("Not clear, +23 Elo") and "stronger" not in text
+
+
+@pytest.mark.parametrize(
+    ("count", "is_training", "start", "is_advised"),
+    [(4, False, "No gain was shown", True), (4, True, "Too early", True), (2, True, "Too early", False)],
+)
+def test_a_run_whose_models_fail_the_gate_is_told_of_judge_games(count, is_training, start, is_advised):
+    text = verdict_text(shown(chain(count, 21, 19), run_of(count, "g0", is_training=is_training)))
+    assert text.startswith(start) and ("judge_games" in text) == is_advised

@@ -122,6 +122,7 @@ def test_a_quick_or_declared_game_is_not_timed(tmp_path, monkeypatch):
         monkeypatch.setattr(timing, "FIXED_S_MIN", least_s)
         report, items = checked(tmp_path, fields=fields, times_sizes=True)
         assert report.ok and len(items) == 1
+        assert ("not timed at several sizes: raise --games" in report.steps[-1].detail) == (not fields)
 
 
 def test_a_warm_stage_is_timed_without_its_start(tmp_path, monkeypatch):
