@@ -94,7 +94,7 @@ def short_answer(verdict: Mapping[str, Any]) -> str:
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
     if (score := verdict.get("mean_score")) and not verdict.get("fall"):
-        return f"{verdict['answer']}, a mean score of {score_text(score)}"
+        return f"{short_answer(verdict)}, a mean score of {score_text(score)}"
     gain = None if verdict.get("fall") else verdict["gain"]
     if not gain:
         return short_answer(verdict)
@@ -103,7 +103,7 @@ def answer_text(verdict: Mapping[str, Any]) -> str:
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """That answer, and its reason."""
-    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)):
+    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)) and not verdict.get("mean_score"):
         return str(verdict["detail"])
     return f"{answer_text(verdict)}. {verdict['detail']}"
 

@@ -7,6 +7,7 @@ from ringraft.client import plans
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import ok
 from tests.api.training.experiments import HEX, A, B, games, generation, lose_match, step
+from tests.api.training.test_versions import Author
 from tests.waiting import until
 
 
@@ -51,15 +52,18 @@ async def test_a_comparison_of_three_runs_names_the_pair_that_has_not_played(run
         assert "ringraft elo match hex5_2p:deep hex5_2p:thin" in stdout
 
 
-async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(run_at):
+async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(run_at, tmp_path):
     async with one_node(secret=None) as node, ApiClient(node, None) as api:
 
         def run(*words):
             return asyncio.to_thread(run_at, node.url, "elo", *words)
 
-        await ok(api.post("/loop/start", {"board_type": "maedn", "name": "t", "endless": True, "num_players": 3}))
-        assert (await ok(api.get("/training/progress?config=maedn:t")))["config"] == "maedn_3p:t"
-        assert (await ok(api.get("/training/progress?config=maedn_2p:t")))["config"] == "maedn_2p:t"
-        assert "write maedn_3p:t" in (await run("match", "maedn:t@3", "maedn:t@2"))[2]
-        await ok(api.post("/loop/start", {"board_type": "maedn", "name": "t", "endless": True, "num_players": 4}))
-        assert "write maedn_3p:t or maedn_4p:t" in (await run("matrix", "maedn:t"))[2]
+        author = Author(api)
+        author.directory = tmp_path
+        await author.add(players="[2, 3, 4]")
+        await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 3}))
+        assert (await ok(api.get("/training/progress?config=toy:t")))["config"] == "toy_3p:t"
+        assert (await ok(api.get("/training/progress?config=toy_2p:t")))["config"] == "toy_2p:t"
+        assert "write toy_3p:t" in (await run("match", "toy:t@3", "toy:t@2"))[2]
+        await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 4}))
+        assert "write toy_3p:t or toy_4p:t" in (await run("matrix", "toy:t"))[2]
