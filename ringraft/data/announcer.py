@@ -76,6 +76,8 @@ class Announcer:
         """Whether changes of the last scan are still to be announced."""
         self._faults: list[dict[str, str]] = []
         self._fetching: dict[str, asyncio.Task[None]] = {}
+        self._ordered: set[str] = set()
+        """The files that the leader last told this node to fetch. It repeats that order until they are announced."""
         self._fetch_slots = asyncio.Semaphore(FETCHES_AT_ONCE)
         self._changed = asyncio.Event()
         files.only_here = None
@@ -164,13 +166,14 @@ class Announcer:
             with contextlib.suppress(FileNotFoundError):
                 if wall_s() - store.path(sha256).stat().st_mtime < IDLE_S:
                     hidden.add(sha256)
-        return hidden
+        return hidden - self._ordered
 
     async def _carry_out(self, answer: Mapping[str, Any]) -> None:
         if not self.transfers.is_durable and (only_here := answer.get("only_here", ())) is not None:
             self._files.only_here = frozenset(only_here) if len(only_here) < ONLY_HERE_MAX else None
         if "has_store" in answer:
             self.transfers.note_store(has_store=answer["has_store"])
+        self._ordered = {order["sha256"] for order in answer["fetch"]}
         for order in answer["fetch"]:
             if order["sha256"] not in self._fetching:
                 task = asyncio.create_task(self._fetch(order["sha256"], order["from"]))

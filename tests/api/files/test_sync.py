@@ -143,6 +143,16 @@ async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster
         assert (await api.get(f"/data/where/{sha256(b'no')}"))[0] == 404
 
 
+async def test_a_worker_announces_a_file_that_it_holds_back_once_it_is_told_to_fetch_it(cluster: Cluster, tmp_path):
+    cluster.announcers["n3"].transfers.is_durable = False
+    for node_id in ("n1", "n3"):
+        name = await store_file(cluster.nodes[node_id].files, tmp_path)
+    cluster.nodes["n3"].files.held[name] += 1
+    await cluster.round()
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        assert (await api.get("/sync/status"))[1]["by_copies"] == {"3": 1}
+
+
 @pytest.mark.parametrize("content", [b"", b"new"])
 @pytest.mark.parametrize("announced", [[], ["n1"]])
 async def test_copies_are_located_before_they_are_announced(cluster: Cluster, tmp_path: Path, content, announced):
