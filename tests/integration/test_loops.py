@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ringraft.base.outcomes import answer_text
+from ringraft.base.outcomes import verdict_text
 from tests.integration.loops import SECRET, SECURED, SMALL, TRAIN, Loops
 from tests.waiting import eventually
 
@@ -48,7 +48,8 @@ def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_c
     assert "best model (generation 5)" in again.stderr
     cluster.catch_up()
     verdict = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["verdict"]
-    assert f"Getting stronger? {answer_text(verdict)}" in again.stderr
+    headline = verdict_text(verdict).partition(". ")[0]
+    assert f"Getting stronger? {headline}" in again.stderr
     assert verdict["detail"] in cluster.cli("loop", "status", "a").stdout
     models = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["models"]
     assert [(one["generation"], one["work_id"].split(".")[1]) for one in models] == [(n, f"g{n}") for n in range(1, 6)]
