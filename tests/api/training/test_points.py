@@ -84,16 +84,16 @@ async def test_no_model_is_promoted_on_its_rounds_alone(run, kind, rounds, outco
 
 
 async def test_the_curve_has_both_sides_points_against_the_anchor(run):
-    await run.loop(STEADY, 5, endless=True)
+    await run.loop(STEADY, 7, endless=True)
     progress = await run.progress()
-    [row] = [row for row in progress["points"] if row["generation"] == 4]
+    [row] = [row for row in progress["points"] if row["generation"] == 6]
     assert (row["agent"], row["agent_points"]["value"]) == ("random", -18)
     assert row["points"]["low"] < 54 < row["points"]["high"]
     assert progress["verdict"]["answer"] == "Yes" and "mean_score" not in progress["verdict"]
 
 
 async def test_a_run_that_wins_rounds_and_loses_points_does_not_read_yes(run):
-    await run.loop(RECKLESS, 5, endless=True, gate=False, num_games=400, games_per_item=100)
+    await run.loop(RECKLESS, 7, endless=True, gate=False, num_games=400, games_per_item=100)
     verdict = (await run.progress())["verdict"]
     assert verdict["answer"] == "Not clear" and "without a clear lead in points" in verdict["detail"]
 
