@@ -22,7 +22,7 @@ POINTS_MAX: Final = 1e9
 DEALS_MAX: Final = 1000
 CALL_GAMES_MAX: Final = 10_000
 """The most games of one run of a match command, so that their scores fit into its result."""
-HOW_TO: Final = "docs/how-to/kinds-of-games.md"
+HOW_TO: Final = '"ringraft manual kinds-of-games"'
 
 Scores = Sequence[float | None]
 """One side's points in each game of a round. None is a void game."""

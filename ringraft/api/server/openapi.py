@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -82,6 +83,9 @@ SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang":
 """Body fields whose schema occurs in many places, and the component name of each."""
 SHARED_BODIES = {
     "/pools": "PoolRequest",
+    "/loop/pause": "LoopRequest",
+    "/work/cancel": "ItemSelectionRequest",
+    "/work/start": "LeaseRequest",
     "/elo/exclude": "ResultSelectionRequest",
     "/datasets/{dataset}/exclude": "GameSelectionRequest",
 }
@@ -165,6 +169,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
             sockets.append({"path": route.path, "summary": route.summary, "roles": [str(role) for role in route.roles]})
         else:
             paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared, schemas)
+    path_parameters = _share_path_parameters(paths)
     forms = _shared_bodies(paths)
     for operations in paths.values():
         forms = _shared_schemas(operations) | forms
@@ -193,6 +198,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
             "parameters": {
                 **{name: _parameter(name, common_fields[name], "query") for name in COMMON_PARAMETERS},
                 **{key: _parameter(key.partition(".")[0], one, "query") for key, one in SHARED_PARAMETERS.items()},
+                **path_parameters,
                 "Idempotency-Key": {
                     "name": "Idempotency-Key",
                     "in": "header",
@@ -216,6 +222,19 @@ def _plain(schema: Doc) -> tuple[str, bool]:
     bare = {name: value for name, value in schema.items() if name != "description"}
     is_nullable = bare.get("type") == ["object", "null"]
     return json.dumps(bare | {"type": "object"} if is_nullable else bare, sort_keys=True), is_nullable
+
+
+def _share_path_parameters(paths: Doc) -> Doc:
+    """Replace each path parameter that three or more operations have by a reference, and return those by name."""
+    lists = [operation.get("parameters", []) for operations in paths.values() for operation in operations.values()]
+    uses = Counter(json.dumps(entry) for entries in lists for entry in entries if entry.get("in") == "path")
+    repeated = (text for text, count in uses.items() if count > 2)
+    names = {text: f"{json.loads(text)['name']}.{number}" for number, text in enumerate(repeated, 1)}
+    for entries in lists:
+        for index, entry in enumerate(entries):
+            if name := names.get(json.dumps(entry)):
+                entries[index] = {"$ref": f"#/components/parameters/{name}"}
+    return {name: json.loads(text) for text, name in names.items()}
 
 
 def _shared_bodies(paths: Doc) -> dict[str, str]:
@@ -299,7 +318,8 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc, schemas: Doc) ->
         also += [{"$ref": f"#/components/parameters/{name}"} for name in ("Idempotency-Key", "X-Ringraft-Timeout")]
     elif route.is_keyed:
         also.append({"$ref": "#/components/parameters/Idempotency-Key"})
-    operation["x-also-accepts"] = also
+    if also:
+        operation["x-also-accepts"] = also
     if route.body is not None:
         content: Doc = {"schema": route.body.json_schema()}
         if route.body_forms:
@@ -319,12 +339,9 @@ def _query_parameter(name: str, known: Field) -> Doc:
 
 
 def _parameter(name: str, known: Field, place: str) -> Doc:
-    out: Doc = {
-        "name": name,
-        "in": place,
-        "required": known.required or place == "path",
-        "schema": known.type.json_schema(),
-    }
+    out: Doc = {"name": name, "in": place, "schema": known.type.json_schema()}
+    if known.required or place == "path":
+        out["required"] = True
     if known.doc:
         out["description"] = known.doc
     if isinstance(known.type, Array):

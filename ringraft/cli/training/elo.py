@@ -193,7 +193,7 @@ async def progress(target: Target, run: RunName | None) -> None:
 @cluster_command
 @watchable
 async def milestones(target: Target, run: RunName | None) -> None:
-    """List a run's scores against earlier models and fixed agents, over time.
+    """List a run's scores against earlier models and agents.
 
     The default is the most recently active run.
 

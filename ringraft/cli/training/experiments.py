@@ -204,7 +204,7 @@ def _match_lines(played: Body) -> list[str]:
 @click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
 @cluster_command
 async def match(target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool) -> int:
-    """Play the best models of two runs, or two generations, against each other.
+    """Play two runs or two generations against each other.
 
     The games count for the ratings, and so put both runs on one scale. Prints the match's id, which ringraft
     gauntlet cancel takes.
