@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from ringraft.cli.support.output import ago
-from ringraft.cli.support.request import Commands, Rows
+from ringraft.cli.support.output import ago, note_limit, plural
+from ringraft.cli.support.request import Answer, Commands, Rows
 from ringraft.client.admin import Admin
 
 
@@ -21,13 +21,23 @@ def audit() -> None:
     """
 
 
+ENTRIES = Rows(
+    "items",
+    {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
+     "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail", "=+NUMBER#": "number"},
+    "the audit log is empty",
+)  # fmt: skip
+
+
+def _print_entries(page: Answer) -> None:
+    ENTRIES(page)
+    if page.get("next_cursor"):
+        note_limit(f"the newest {plural(len(page['items']), 'row')}")
+
+
 commands = Commands(Admin, audit)
 commands.read(
-    "list", Admin.audit, "List the entries, newest first.",
-    Rows("items", {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
-                   "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail",
-                   "=+NUMBER#": "number"},
-         "the audit log is empty"),
+    "list", Admin.audit, "List the entries, newest first.", _print_entries,
     example="audit list --limit 10",
     options=[click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True,
                           help="Maximum number of entries."),

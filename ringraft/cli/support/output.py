@@ -316,6 +316,11 @@ def plural(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
+def note_limit(rows: str) -> None:
+    """Say on stderr that a listing has reached its limit. ``rows`` are those shown: ``the oldest 100 items``."""
+    echo_err(f"the list stops at {rows}; raise --limit to see any others")
+
+
 def clip(text: str, columns: int) -> str:
     """Shorten ``text`` to at most ``columns`` characters, ending in ``…`` if it was longer."""
     return text if len(text) <= columns else text[: columns - 1] + "…"

@@ -19,7 +19,9 @@ from ringraft.cli.support.output import (
     OutputFormat,
     ago,
     echo_err,
+    note_limit,
     output_format,
+    plural,
     print_fields,
     printed,
     render,
@@ -158,6 +160,10 @@ async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
     if output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
         page = {**page, "items": _anchored_first(page["items"])}
     render(page, rows, _other_variants(run, shown, known))
+    if page.get("next_cursor") and len(page["items"]) == limit:
+        note_limit(plural(limit, "agent"))
+    elif page.get("next_cursor"):
+        echo_err("the list leaves out further variants; give GAME to see one")
     warn(page.get("warnings", ()))
 
 
@@ -282,6 +288,8 @@ def _print_history(page: Answer) -> None:
     _with_csv_columns(HISTORY, counts | _agent_columns(page))(page)
     if even := _even_wins(page):
         echo_err(even)
+    if page.get("next_cursor"):
+        note_limit(f"the newest {plural(len(page['items']), 'result')}")
 
 
 commands.read(

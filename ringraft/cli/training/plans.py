@@ -22,6 +22,7 @@ from ringraft.cli.support.output import (
     echo_err,
     escape_controls,
     format_duration,
+    note_limit,
     output_format,
     plural,
     print_ids,
@@ -156,6 +157,8 @@ def group_of(kind: Kind) -> click.Group:
         columns = ("ID", "STATE", *kind.columns, "?AGE#", "ERROR~")
         rows = (_row(kind, row) for row in found)
         render({"items": found}, lambda _: print_table(columns, rows, empty=f"no {nouns}"))
+        if len(found) == limit:
+            note_limit(plural(limit, "row"))
 
     @group.command(help=with_examples(f"Cancel a {noun} and its unfinished items.", f"{name} cancel {example_id}"))
     @_id_argument(kind)

@@ -25,6 +25,7 @@ from ringraft.cli.support.output import (
     echo_err,
     format_duration,
     is_terminal,
+    note_limit,
     output_options,
     plural,
     print_fields,
@@ -145,12 +146,14 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
             if found:
                 echo()
             arrays.print_arrays(groups)
-        if len(found) == limit and is_terminal():
-            echo_err(f"showing the first {plural(limit, 'item')}; use --limit for more")
         if "group" in params and len(found) > 1 and is_terminal() and not quiet:
             echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(params['group'])}")
 
     render({"items": found}, for_people)
+    if len(found) == limit:
+        note_limit(f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}")
+    if len(groups) == limit:
+        note_limit(f"the newest {plural(limit, 'group')}")
 
 
 async def _with_archived(

@@ -16,6 +16,7 @@ from ringraft.cli.support.output import (
     clip,
     echo_err,
     is_terminal,
+    note_limit,
     output_format,
     output_options,
     plural,
@@ -73,6 +74,8 @@ async def compare(
     full_ids = [await full_id(target.client, work_id) for work_id in work_ids]
     table = await read(target.client, group, full_ids, {"sort": sort, **filters}, limit)
     render(table, _print_for_people)
+    if len(table["items"]) < table["total"] and not _is_fitted():
+        note_limit(f"{len(table['items'])} of {plural(table['total'], 'row')}")
     for note in table["notes"]:
         echo_err(f"warning: {note}")
 
