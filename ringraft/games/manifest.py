@@ -23,6 +23,7 @@ from ringraft.base.schema import (
     Array,
     Boolean,
     Checker,
+    Fault,
     Field,
     Integer,
     Map,
@@ -418,7 +419,7 @@ def parse(data: bytes) -> Manifest:
     if not isinstance(root, dict):
         raise ManifestError([f"{FILE_NAME}: is {shown(root)}; it must be a map with lines such as 'name: nim'"])
     fields = coerce(GAME, root, is_null)
-    faults = [(fault.path, fault.message) for fault in Checker(GAME).faults(fields)] + list(_broken_rules(fields))
+    faults = [(fault.path, _advised(fault)) for fault in Checker(GAME).faults(fields)] + list(_broken_rules(fields))
     if faults:
         raise ManifestError([f"{FILE_NAME}: {field}: {message}" for field, message in faults[:FAULTS_MAX]])
     players = tuple(dict.fromkeys(fields.get("players", [PLAYERS_DEFAULT])))
@@ -534,6 +535,14 @@ def _spelled(value: Value, *, is_nested: bool = False) -> Any:
         return str(value)
     spelled_alike = (same for same in (found, float(found)) if json.dumps(same) == value)
     return next(spelled_alike, found if is_nested else str(value))
+
+
+def _advised(fault: Fault) -> str:
+    """Return a fault's message. A field that resembles no known one may be meant to say what kind of game this is."""
+    may_be_kind = fault.code == "unknown_field" and fault.pointer.rpartition("/")[0] in ("", "/match")
+    if may_be_kind and "; known fields: " in fault.message:
+        return f"{fault.message}; for teams, scores and other kinds of games, see {HOW_TO}"
+    return fault.message
 
 
 def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

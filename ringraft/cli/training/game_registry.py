@@ -138,6 +138,14 @@ async def _own_first(games: Games) -> Answer:
     return {"items": sorted(await games.all(), key=lambda row: row["bundle"] is None)}
 
 
+def _print_game(game: Answer) -> None:
+    """Show the players of a game for points as its game.yaml has them. The API counts the two sides of a round."""
+    if game.get("seats"):
+        kind = {"name": game["name"], "source": game["source"], "players": [game["seats"]], "points": True}
+        game = kind | {name: value for name, value in game.items() if name not in ("players", "seats")}
+    fields_and()(game)
+
+
 async def _restore(games: Games, name: str, version: int, *, dry_run: bool) -> Answer:
     restored = await games.restore(name, version, dry_run=dry_run)
     warn(restored.get("warnings", []))
@@ -168,7 +176,7 @@ COMMANDS: Final = (
     add,
     diff,
     commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
-    commands.read("show", Games.get, "Show a game's players, boards, stages, agents and parameters.", fields_and(),
+    commands.read("show", Games.get, "Show a game's players, boards, stages, agents and parameters.", _print_game,
                   example="game show nim", options=[NAME]),
     commands.read("versions", listed(Games.versions, is_paged=False), "List the versions of a game that are kept.",
                   VERSIONS, example="game versions nim", options=[NAME]),

@@ -511,6 +511,21 @@ class _Trial:
             self._report.warnings.append(
                 f"{sign}, so every item of a match may play the same games; choose the openings by {{seed}}"
             )
+        if played and self._game.rounds and "seed" in self._game.stages["match"].placeholders:
+            self._check_repeat(played[0])
+
+    def _check_repeat(self, match: _Match) -> None:
+        """Play the rounds of ``match`` again, and warn if the scores differ. Only a failure is a step of the report."""
+        # The seed follows from the step's name.
+        result = self._run(f"match against {match.pair['opponent']}", "evaluation", match.pair)
+        if result is None:
+            return
+        self._report.steps.pop()
+        if _sums_of(result) != match.sums:
+            self._report.warnings.append(
+                "match gave other scores with the same seed and players, so the two sides of a round may not get the "
+                f"same deals; draw all luck from {{seed}}, and see {points.HOW_TO}"
+            )
 
     def _check_seats(self, agent: str) -> None:
         """Warn if ``agent`` does not score evenly against itself. With ``{agents}``, ringraft assigns the seats."""
@@ -728,8 +743,10 @@ def _sums_of(result: Mapping[str, Any]) -> points.PointSums:
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:
-    if work_type == "evaluation" and (sums := _sums_of(result)).rounds:
+    if work_type in ("evaluation", "tournament") and "games" in result and (sums := _sums_of(result)).rounds:
         own, other = sums.candidate.total / sums.rounds, sums.opponent.total / sums.rounds
+        if work_type == "tournament":  # The candidate has the last seat.
+            return f"one round: {other:g} points a game against {own:g}"
         counts = _summary(work_type, {**result, points.FIELD: None})
         return f"rounds: {counts}; {own:g} points a game against {other:g}"
     if work_type == "training" and result["model"] is None:

@@ -210,8 +210,15 @@ class Run:
             f"up to {points.POINTS_MAX:.0e} in size; see {points.HOW_TO}"
         )
         given = self._required((key,), expected)[key]
-        if not isinstance(given, list) or len(given) != count or not all(map(_is_score, given)):
-            raise self._wrong(f"reported {key} = {shown(given)}", expected)
+        reported = f"reported {key} = {shown(given)}"
+        if not isinstance(given, list):
+            raise self._wrong(f"{reported}, which is not a list", expected)
+        if len(given) != count:
+            raise self._wrong(f"{reported}, which is a list of {len(given)}", expected)
+        for score in given:
+            if not _is_score(score):
+                fault = "too large" if _is_number(score) else "text" if isinstance(score, str) else "not a number"
+                raise self._wrong(f"{reported}, in which {shown(score)} is {fault}", expected)
         return given
 
     def fitness(self) -> dict[str, Any]:

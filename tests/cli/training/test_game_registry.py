@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from ringraft.cli.admin.token import token
-from ringraft.cli.training.game_registry import _register
+from ringraft.cli.training.game_registry import _print_game, _register
 from ringraft.client import ApiError, Client
 from ringraft.client.runs import check_may_upload_code
 from ringraft.state.model import COMMAND_VERSION
@@ -50,3 +50,9 @@ async def test_a_valid_game_is_not_blamed_for_an_older_leader(version, said):
     async with serving(leader) as address, Client([address]) as client:
         with pytest.raises(ApiError, match=said):
             await _register(client, "ab")
+
+
+def test_a_game_for_points_is_shown_with_the_players_of_its_game_yaml(capsys):
+    _print_game({"name": "gam", "source": "bundle", "players": [2], "seats": 4, "gate": True})
+    fields = dict(line.split() for line in capsys.readouterr().out.splitlines())
+    assert (fields["players"], fields["points"]) == ("[4]", fields["gate"]) and "seats" not in fields

@@ -78,9 +78,19 @@ def test_a_tournament_plays_one_round(task):
     assert run(made).result["points"] == [0, 1]
 
 
-@pytest.mark.parametrize("printed", ['{"wins": 4}', '{"scores": [1, 2]}', '{"scores": [1, 2, 3, 1e10]}'])
-def test_wrong_scores_fail_the_item_and_name_the_page(task, printed):
+@pytest.mark.parametrize(
+    ("printed", "fault"),
+    [
+        ('{"wins": 4}', "lacks scores"),
+        ('{"scores": 4}', "is not a list"),
+        ('{"scores": [1, 2]}', "is a list of 2"),
+        ('{"scores": [1, 2, "3", 4]}', "'3' is text"),
+        ('{"scores": [1, 2, 3, 1e10]}', "is too large"),
+    ],
+)
+def test_wrong_scores_fail_the_item_and_name_the_page(task, printed, fault):
     failure = run(task("evaluation", f"echo '{printed}'", players=1))
+    assert fault in failure.error
     assert not failure.retryable and "each of the 4 games" in failure.error and points.HOW_TO in failure.error
 
 
@@ -90,6 +100,9 @@ def test_wrong_scores_fail_the_item_and_name_the_page(task, printed):
         ({"players": [1, 2]}, "players"),
         ({"players": [3, 4], "points": True}, "players"),
         ({"players": 10}, "players"),
+        ({"teams": 2}, "teams"),
+        ({"lower_is_better": True}, "lower_is_better"),
+        ({"match": {"command": ["x"], "lower_is_better": True}}, "match.lower_is_better"),
         ({"players": 1, "points": False}, "points"),
         ({"players": 1, "match": {"command": ["x", *PLAYERS]}}, "match.command"),
         ({"match": {"command": ["x"], "deals_per_round": 2}}, "match.deals_per_round"),
@@ -131,6 +144,17 @@ def test_the_check_shows_the_points_and_notices_an_ignored_seed(tmp_path):
     assert "rounds: 0 won, 4 drawn, 0 lost; 0." in steps["match against random"].detail and warnings == []
     [warning] = checked(tmp_path, SOLO % 1, players=1, match=True)[1]
     assert "the same score with 10 seeds" in warning
+
+
+def test_the_check_notices_luck_that_the_seed_does_not_give(tmp_path):
+    [warning] = checked(tmp_path, SOLO % "", players=1, match=True)[1]
+    assert "other scores with the same seed" in warning
+
+
+def test_the_check_shows_the_points_of_a_single_round(tmp_path):
+    program = SOLO.replace("luck.random()", '7 if item["candidate"] == "greedy" else 3') % 1
+    steps, _ = checked(tmp_path, program, players=1, match=True, agents=["random", "greedy"])
+    assert steps["match of one game"].detail == "one round: 7 points a game against 3"
 
 
 ROLES = """
