@@ -23,6 +23,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
 from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
+from ringraft.games.points import Rounds
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
@@ -59,6 +60,8 @@ def _remove(body: Body, principal: Principal) -> Op:
 
 AUDITED_NAME_S = 5.0
 """How long the audit entry of a new version waits for its bundle, which has the game's name."""
+ROUNDS_READ_S = 5.0
+"""How long the warning on the length of a round waits for the bundles of two versions."""
 ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
 RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(RESTORE))
 REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
@@ -73,7 +76,8 @@ async def add(call: Call) -> GameAdded:
     await _require_approval(call, sha256)
     await at_leader(call)
     game = await _manifest(call, sha256)
-    is_new = game.name not in call.node.replica.machine.tables.games
+    replaced = call.node.replica.machine.tables.games.get(game.name)
+    is_new = replaced is None
     op = registration(game, sha256, call.principal)
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
@@ -83,6 +87,7 @@ async def add(call: Call) -> GameAdded:
     warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning) + of_boards + of_work
     newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
+    warnings += await _rounds_warnings(call, replaced)
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
 
@@ -250,6 +255,49 @@ def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
     return warnings
 
 
+async def _rounds_warnings(call: Call, replaced: GameRecord | None) -> list[str]:
+    """Warn if the version that has just become current changes ``points`` or the length of a round."""
+    tables = call.node.replica.machine.tables
+    current = None if replaced is None else tables.games.get(replaced.name)
+    if replaced is None or current is None or current.bundle == replaced.bundle:
+        return []
+    until = rfc3339(tables.wall_ms)
+    change = await _rounds_change(call, replaced, current)
+    if change is None:
+        return []
+    before, after = (_variants(game.name, game.boards, game.declaration.players) for game in (replaced, current))
+    mixed = [variant for variant in after if variant in before]
+    if not mixed:
+        return [f"this version {change}, so its runs and ratings are those of {after[0]}, and not of {before[0]}"]
+    others = f", and likewise for {', '.join(mixed[1:])}" if mixed[1:] else ""
+    return [
+        f"this version {change}, so the ratings will mix results that are not comparable; to drop the old ones, run "
+        f"`ringraft elo exclude {mixed[0]} --until {until}`{others}; "
+        "if matches of the old version are still running, give the time of their end"
+    ]
+
+
+async def _rounds_change(call: Call, old: GameRecord, new: GameRecord) -> str | None:
+    """Return how the rounds of two versions differ, in words. Only their bundles have the deals of a round."""
+    if bool(old.declaration.seats) != bool(new.declaration.seats):
+        return "is played for points" if new.declaration.seats else "is no longer played for points"
+    if not new.declaration.seats:
+        return None
+    try:
+        async with asyncio.timeout(min(ROUNDS_READ_S, call.left_s() / 2)):
+            before, after = [(await _read_manifest(call, game.bundle.hex())).rounds for game in (old, new)]
+    except (TimeoutError, TransferFailed, StoreError, BundleError, manifest.ManifestError):
+        return None
+    if before is None or after is None or before == after:
+        return None
+    return f"changes a round from {_round_text(before)} to {_round_text(after)}"
+
+
+def _round_text(rounds: Rounds) -> str:
+    deals = "1 deal" if rounds.deals == 1 else f"{rounds.deals} deals"
+    return deals if rounds.seats == 1 else f"{deals} of {rounds.seats} players"
+
+
 def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
     """Warn if a new game will inherit games or models from an earlier game of the same name, such as OpenSpiel's."""
     return [
@@ -285,7 +333,9 @@ async def restore(call: Call) -> GameRestored:
     warnings = [] if version is None else _check_work(tables, version)
     if not is_dry_run:
         command = call.command(RESTORED, op, {**call.body, "name": name})
+        replaced = tables.games.get(name)
         restored: GameRestored = await commit(call, command, RESTORED)
+        warnings += await _rounds_warnings(call, replaced)
         return {**restored, "warnings": warnings}
     found = restoring(tables, op)
     if isinstance(found, Rejected):
