@@ -34,7 +34,7 @@ class Leaderboard(TypedDict):
     next_cursor: str | None
     digest: str
     warnings: NotRequired[list[str]]
-    """Names the variants whose ratings do not hold."""
+    """Names the variants whose ratings do not hold, or whose rounds and points disagree."""
 
 
 class RatedResult(TypedDict):

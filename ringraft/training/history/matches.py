@@ -12,7 +12,7 @@ from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import label
 from ringraft.training.ratings.answers import between
-from ringraft.training.ratings.statistics import Interval
+from ringraft.training.ratings.statistics import Interval, Tally
 
 
 async def finished_match(archive: Archive, name: str) -> Match | None:
@@ -59,7 +59,8 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
                 labels = [label(name) for name in names]
                 if names[0] == names[1]:
                     labels = [f"generation {side['generation']}" for side in sides]
-                verdict = between(labels[0], labels[1], lead)
+                rounds = Tally(counts["wins"], counts["draws"], counts["losses"])
+                verdict = between(labels[0], labels[1], lead, rounds, _points_lead(one))
     return {
         "id": first["work_id"],
         "state": report["state"],
@@ -76,3 +77,11 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
         "verdict": verdict,
         "why": report.get("why") or report.get("warning") or report.get("first_error"),
     }
+
+
+def _points_lead(opponent: Mapping[str, Any]) -> Interval | None:
+    """Return the candidate's lead in points from a gauntlet's row, if that has one."""
+    match opponent.get("points"):
+        case {"lead": {"value": int() | float(), "low": int() | float(), "high": int() | float()} as lead}:
+            return Interval(lead["value"], lead["low"], lead["high"])
+    return None

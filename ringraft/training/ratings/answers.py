@@ -8,8 +8,8 @@ from typing import Final
 
 from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, elo_text, even_note, record_text
 from ringraft.responses import ratings
-from ringraft.training.ratings.points import LONGER_ROUNDS
-from ringraft.training.ratings.statistics import Interval
+from ringraft.training.ratings.points import LONGER_ROUNDS, lacks_lead, lead_text
+from ringraft.training.ratings.statistics import Interval, Tally
 from ringraft.training.ratings.verdict import Played, Run, State, Verdict
 
 ANSWERS: Final = {
@@ -58,7 +58,8 @@ def view(
             has_stopped = not (run.is_training or in_gate)
             if has_stopped and not alarm:
                 opening = [f"{NO_GAIN_SHOWN}, and the run is not training."]
-            if has_stopped or found.newer - in_gate >= REJECTIONS_MIN:
+            rejected = found.newer - in_gate
+            if (has_stopped or rejected >= REJECTIONS_MIN) and found.clearly_worse < rejected / 2:
                 sentences.append("A short gate can miss a small gain, so train on with a larger `judge_games`.")
     else:
         sentences = _scores(found, generations, has_alarm=bool(alarm))
@@ -156,11 +157,23 @@ def _rejections(found: Verdict, run: Run, in_gate: int) -> list[str]:
     return sentences
 
 
-def between(first: str, second: str, lead: Interval) -> ratings.MatchVerdict:
-    """The verdict on two models. ``lead`` is the Elo of the first over the second, in their own games."""
+def between(
+    first: str, second: str, lead: Interval, rounds: Tally, points_lead: Interval | None
+) -> ratings.MatchVerdict:
+    """The verdict on two models. ``lead`` is the Elo of the first over the second, in their own games.
+
+    In a game for points, ``rounds`` are those games and ``points_lead`` is the first model's lead in them.
+    """
     if lead.low + lead.high < 0:
         first, second, lead = second, first, lead.negated
+        rounds, points_lead = rounds.turned, points_lead and points_lead.negated
     elo = elo_text(asdict(lead), sign="-")
+    if lead.low > 0 and points_lead is not None and lacks_lead(rounds, points_lead):
+        detail = (
+            f"The rounds and the points disagree: {first} won {rounds.wins} rounds against {second} and lost "
+            f"{rounds.losses}, but {lead_text(points_lead)}; {LONGER_ROUNDS}."
+        )
+        return {"state": "unclear", "answer": "Not clear", "detail": detail}
     if lead.low > 0:
         return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {elo}."}
     detail = f"The lead of {first} over {second}, {elo}, could be luck. More games narrow the interval."

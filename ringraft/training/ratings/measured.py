@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Container, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from ringraft.training.ratings import points as mean_points
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Ratings
 from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Z_95, Interval, Tally, elo_of, wilson
 
@@ -70,7 +71,9 @@ def _upper_tail(games: float, wins: float, win_chance: float) -> float:
     return chance
 
 
-def direct_scores(ratings: Ratings, agents: Container[str]) -> Mapping[str, Mapping[str, Score]]:
+def direct_scores(
+    ratings: Ratings, agents: Container[str], *, with_gates: bool = False
+) -> Mapping[str, Mapping[str, Score]]:
     """Return the rating games among these agents, by agent and opponent. Do not call this on the event loop.
 
     One seat against several is not turned round, because each of two agents can lose when it is alone. If two agents
@@ -78,12 +81,14 @@ def direct_scores(ratings: Ratings, agents: Container[str]) -> Mapping[str, Mapp
     """
     tallies: dict[tuple[str, str, int], Tally] = defaultdict(Tally)
     for pairing in ratings.pairings(agents):
-        if not pairing.is_gate:
+        if with_gates or not pairing.is_gate:
             tallies[pairing.agent, pairing.opponent, pairing.players] += pairing.tally
             if pairing.players == 2:
                 tallies[pairing.opponent, pairing.agent, 2] += pairing.tally.turned
     scores: dict[str, dict[str, Score]] = defaultdict(dict)
     for (agent, opponent, players), tally in sorted(tallies.items(), key=lambda entry: entry[1].games):
+        if ratings.points or ratings.gate_points:
+            tally = replace(tally, points=mean_points.between(ratings, agent, opponent, with_gates=with_gates))
         scores[agent][opponent] = Score(tally, players)
     return dict(scores)
 
@@ -95,3 +100,26 @@ def measured_lead(ratings: Ratings, agent: str, other: str) -> Interval | None:
     if turned is not None and (own is None or turned.tally.games > own.tally.games):
         return turned.elo.negated
     return None if own is None else own.elo
+
+
+def measured_rounds(ratings: Ratings, agent: str, other: str) -> Tally:
+    """Return the rating games of ``agent`` against ``other`` with their points. Empty unless the game has points."""
+    score = direct_scores(ratings, (agent, other)).get(agent, {}).get(other) if ratings.points else None
+    return Tally() if score is None else score.tally
+
+
+def first_disagreement(ratings: Ratings, agents: Container[str]) -> tuple[str, str, Tally] | None:
+    """Return the highest of ``agents`` that ranks above an opponent by rounds which their points do not bear out.
+
+    That opponent and their rounds follow. Gate games count, because a provisional rating rests on them.
+    """
+    if not (ratings.points or ratings.gate_points):
+        return None
+    ranks = {row.model: rank for rank, row in enumerate(ratings.rows)}
+    scores = direct_scores(ratings, ranks, with_gates=True)
+    for agent in (agent for agent in ranks if agent in agents):
+        for opponent, score in scores.get(agent, {}).items():
+            tally = score.tally
+            if ranks[agent] < ranks[opponent] and tally.wins > tally.losses and mean_points.warning(tally):
+                return agent, opponent, tally
+    return None

@@ -51,7 +51,12 @@ def lead_of(points: PointSums) -> Interval | None:
 
 def is_unsupported(tally: Tally) -> bool:
     """Return whether the candidate has won most rounds, but its points do not bear that out."""
-    if (lead := lead_of(tally.points)) is None or tally.wins <= tally.losses:
+    return lacks_lead(tally, lead_of(tally.points))
+
+
+def lacks_lead(tally: Tally, lead: Interval | None) -> bool:
+    """Return ``is_unsupported`` for rounds of whose points only the ``lead`` is known."""
+    if lead is None or tally.wins <= tally.losses:
         return False
     return lead.value < 0 or (lead.low <= 0 and wilson(tally, SURE_Z).low > 0.5)
 
@@ -61,7 +66,7 @@ def is_clearly_behind(tally: Tally) -> bool:
     return lead is not None and lead.high < 0
 
 
-def warning(tally: Tally) -> str | None:
+def warning(tally: Tally, candidate: str = "the candidate") -> str | None:
     """Say that the rounds and the points disagree, if they do and one of them is clear."""
     if (lead := lead_of(tally.points)) is None:
         return None
@@ -69,14 +74,21 @@ def warning(tally: Tally) -> str | None:
     if not ((is_clear and is_unsupported(tally)) or (tally.wins < tally.losses and lead.low > 0)):
         return None
     return (
-        f"the rounds and the points disagree: the candidate won {tally.wins} rounds and lost {tally.losses}, but its "
-        f"lead is {lead.value:+.3g} points a game ({lead.low:+.3g} to {lead.high:+.3g}); {LONGER_ROUNDS}"
+        f"the rounds and the points disagree: {candidate} won {tally.wins} rounds and lost {tally.losses}, "
+        f"but {lead_text(lead)}; {LONGER_ROUNDS}"
     )
 
 
-def between(ratings: Ratings, agent: str, opponent: str) -> PointSums:
+def lead_text(lead: Interval) -> str:
+    return f"its lead is {lead.value:+.3g} points a game ({lead.low:+.3g} to {lead.high:+.3g})"
+
+
+def between(ratings: Ratings, agent: str, opponent: str, *, with_gates: bool = False) -> PointSums:
     """Return the points of the rating games between two agents, from the side of the first."""
-    return ratings.points.get((agent, opponent), NO_POINTS) + ratings.points.get((opponent, agent), NO_POINTS).turned
+    sums = NO_POINTS
+    for by_pair in (ratings.points, ratings.gate_points) if with_gates else (ratings.points,):
+        sums += by_pair.get((agent, opponent), NO_POINTS) + by_pair.get((opponent, agent), NO_POINTS).turned
+    return sums
 
 
 def own_scores(ratings: Ratings) -> dict[str, Sums]:

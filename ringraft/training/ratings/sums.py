@@ -101,6 +101,7 @@ class ResultSums:
         """The games of milestones, by candidate and opponent. They are in the contests too."""
         self.points: dict[tuple[str, ...], PointSums] = {}
         """In a game for points: those of the rating games, by candidate and opponent."""
+        self.gate_points: dict[tuple[str, ...], PointSums] = {}
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
@@ -118,8 +119,9 @@ class ResultSums:
                 candidate, opponent = one.agents
                 tallies = self.milestones.setdefault(candidate, {})
                 tallies[opponent] = tallies.get(opponent, Tally()) + one.tally(one.counts)
-            if one.point_sums.rounds and not one.is_gate:
-                self.points[one.agents] = one.point_sums + self.points.get(one.agents, NO_POINTS)
+            if one.point_sums.rounds:
+                by_pair = self.gate_points if one.is_gate else self.points
+                by_pair[one.agents] = one.point_sums + by_pair.get(one.agents, NO_POINTS)
             if one.void:
                 self._void[self._sides(one.agents), one.is_gate] += one.void
             if one.counts is not None and not any(one.counts):

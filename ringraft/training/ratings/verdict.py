@@ -69,6 +69,8 @@ class Verdict:
     """Its games against the best model of a third of the run ago, which may be the first."""
     newer: int = 0
     """The number of models that are newer than the best one."""
+    clearly_worse: int = 0
+    """How many of those have clearly lost to it, in games or in points. Only counted while the first is the best."""
     unplayed: tuple[str, ...] = ()
     """The opponents that the best model has to play, if the verdict lacks games."""
     beats_first: bool = False
@@ -119,7 +121,8 @@ def verdict(ratings: Ratings, run: Run) -> Verdict:
     is_flat = decline.is_flat([row.elo for row in rated])
     first = run.first if run.first and run.first in models[: models.index(best)] else models[0]
     if best == first:
-        return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, best, newer=newer)
+        worse = _clearly_worse(ratings, best, models[models.index(best) + 1 :])
+        return Verdict(State.PLATEAU if is_flat else State.TOO_EARLY, best, newer=newer, clearly_worse=worse)
     evidence = _Evidence(ratings, run, first, best)
     measured = evidence.from_milestones() or evidence.from_rating_games()
     if is_flat and measured.state is not State.LOSING:
@@ -127,6 +130,13 @@ def verdict(ratings: Ratings, run: Run) -> Verdict:
     elif measured.state is State.GAINING and _is_outdated(models, measured, newer):
         measured = replace(measured, state=State.UNCLEAR)
     return replace(measured, newer=newer, estimate=_overstated_gain(ratings, measured))
+
+
+def _clearly_worse(ratings: Ratings, best: str, newer: Sequence[str]) -> int:
+    """Return how many of the newer models have clearly lost to the best one, in their gates or since."""
+    scores = direct_scores(ratings, {best, *newer}, with_gates=True)
+    against_best = (scores[model][best] for model in newer if best in scores.get(model, {}))
+    return sum(score.elo.high < 0 or points.is_clearly_behind(score.tally) for score in against_best)
 
 
 def _is_outdated(models: Sequence[str], measured: Verdict, newer: int) -> bool:

@@ -1,18 +1,24 @@
 """Loops of a game for points on an in-process node. Each toy game has known means."""
 
+import re
+from dataclasses import replace
+
 import pytest
 
 from ringraft.base.outcomes import answer_text
 from ringraft.cli.training.loops import _history_table, _shown
 from ringraft.games import points
+from ringraft.training.history.comparison import _from_own_games
 from ringraft.training.planners.judging import Gate, MinScore
 from ringraft.training.ratings import points as mean_points
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Decision, Tally
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import archive, ok
+from tests.api.finishing import archive, control, ok
 from tests.api.training.test_games import upload
 from tests.api.training.test_rollback import KEY, TOY, Run
+from tests.training.ratings.rating import rate
+from tests.training.ratings.simulated import match
 
 GAME = """
 name: toy
@@ -107,6 +113,70 @@ async def test_the_headline_of_one_player_is_the_mean_score_of_the_rating_games_
     assert (await run.progress())["points"] == []
 
 
+async def play_match(run, generations):
+    """Return the verdict of a match between two generations."""
+    await run.post("/training/match", config=KEY, names=["-", "-"], generations=generations, num_games=200)
+    await control(run.api.node)
+    while item := (await run.post("/work/claim", node_id="w1", work_types=["evaluation"]))["work"]:
+        # The newer model is the first of each pair in ``rounds``.
+        rounds = run.rounds if generations[0] > generations[1] else [pair[::-1] for pair in run.rounds]
+        played = rounds * (item["config"]["num_games"] // len(rounds))
+        result = points.result_of(([own], [other]) for own, other in played)
+        await run.post("/work/complete", work_id=item["work_id"], token=item["lease"]["token"], result=result)
+    await control(run.api.node)
+    await archive(run.api.node)
+    return (await run.get("/training/experiments", params={"config": KEY}))["matches"][0]["verdict"]
+
+
+async def leaderboard_warnings(run):
+    return (await run.get("/elo/leaderboard", params={"config": KEY})).get("warnings", [])
+
+
+@pytest.mark.parametrize("generations", [[2, 1], [1, 2]])
+@pytest.mark.parametrize("rounds", [RECKLESS, STEADY])
+async def test_no_side_is_called_stronger_against_its_points(run, rounds, generations):
+    await run.post("/loop/cancel", id=(await run.loop(rounds, 2, endless=True))["id"])
+    names = {side: f"{KEY}@{number}" for side, number in zip(("first", "second"), generations, strict=True)}
+    verdicts = [await play_match(run, generations), await run.get("/training/difference", params=names)]
+    if rounds is STEADY:
+        assert [verdict["answer"] for verdict in verdicts] == ["generation 2 is stronger", f"{KEY}@2 is stronger"]
+        assert await leaderboard_warnings(run) == []
+    else:
+        assert all(verdict["answer"] == "Not clear" and "is -7.2 points" in verdict["detail"] for verdict in verdicts)
+        [warning] = await leaderboard_warnings(run)
+        assert "the rounds and the points disagree" in warning
+
+
+async def test_a_gate_lost_on_points_shows_on_the_leaderboard_until_its_short_rounds_are_excluded(run, tmp_path):
+    await run.post("/loop/cancel", id=(await run.loop(RECKLESS, 2, endless=True))["id"])
+    detail = (await run.progress())["verdict"]["detail"]
+    assert "did not replace" in detail and "judge_games" not in detail
+    [warning] = await leaderboard_warnings(run)
+    assert warning.startswith(f"{KEY}@2 ranks above {KEY}@1, but the rounds and the points disagree")
+
+    longer = (GAME % 4).replace('"{candidate}"]', '"{candidate}"], deals_per_round: 100')
+    added = await run.post("/games", **await upload(run.api.node, tmp_path, text=longer))
+    [warning] = [text for text in added["warnings"] if "from 1 deal of 4 players to 100 deals" in text]
+    config, until = re.search(r"`ringraft elo exclude (\S+) --until (\S+)`", warning).groups()
+    await run.post("/elo/exclude", config=config, until=until)
+    assert (await run.get("/elo/leaderboard", params={"config": KEY}))["items"] == []
+    run.rounds = STEADY
+    assert (await play_match(run, [2, 1]))["answer"] == "generation 2 is stronger"
+    page = await run.get("/elo/leaderboard", params={"config": KEY})
+    assert [row["games"] for row in page["items"]] == [200, 200] and "warnings" not in page
+    restored = await run.post("/games/toy/restore", version=1)
+    assert any("from 100 deals of 4 players to 1 deal" in text for text in restored["warnings"])
+
+
+@pytest.mark.parametrize(("run", "advice"), [(2, "elo exclude toy_2p --until"), (4, "of toy_4p")], indirect=["run"])
+async def test_a_version_that_changes_points_gets_a_warning(run, advice, tmp_path):
+    same = GAME % (await run.get("/games/toy"))["seats"] + "# Another version."
+    added = await run.post("/games", **await upload(run.api.node, tmp_path, text=same))
+    assert not any("this version" in text for text in added["warnings"])
+    added = await run.post("/games", **await upload(run.api.node, tmp_path, text=same.replace("true", "false")))
+    assert any("no longer played for points" in text and advice in text for text in added["warnings"])
+
+
 async def test_the_seats_are_no_number_of_players_in_a_request(run):
     status, body, _ = await run.api.post("/loop/start", TOY | {"num_players": 4})
     assert status == 422 and "plays rounds between two sides" in str(body)
@@ -123,6 +193,20 @@ def test_a_model_that_loses_most_rounds_but_earns_more_gets_the_advice():
     tally = tally_of([(other, own) for own, other in RECKLESS] * 20)
     assert Gate(MinScore(0.55, 2), 100).decide(tally) is Decision.NOT_BETTER
     assert "won 20 rounds and lost 80, but its lead is +7.2" in mean_points.warning(tally)
+
+
+def test_a_run_is_not_called_stronger_while_its_points_against_any_rival_disagree():
+    tallies = {"close": tally_of([(1, 0), (1, 0), (0, 1)] * 50), "rich": tally_of(RECKLESS * 40)}
+    ratings = rate(
+        [
+            replace(match("top", name, tally.wins, tally.losses), point_sums=tally.points)
+            for name, tally in tallies.items()
+        ]
+    )
+    rated = [({"name": row.model, "rated_generation": 1}, row) for row in ratings.rows]
+    assert _from_own_games(rated[:2], ratings)["answer"] == "top is stronger"
+    verdict = _from_own_games(rated, ratings)
+    assert verdict["answer"] == "Not clear" and "top won 160 rounds against rich" in verdict["detail"]
 
 
 def test_the_points_of_a_worker_that_is_set_aside_leave_the_sums():

@@ -174,3 +174,10 @@ def test_a_run_without_a_gain_is_not_called_stronger():
 def test_a_run_whose_models_fail_the_gate_is_told_of_judge_games(count, is_training, start, is_advised):
     text = verdict_text(shown(chain(count, 21, 19), run_of(count, "g0", is_training=is_training)))
     assert text.startswith(start) and ("judge_games" in text) == is_advised
+
+
+@pytest.mark.parametrize(("wins", "is_advised"), [((5,), False), ((5, 5, 19), False), ((5, 19, 19), True)])
+def test_a_longer_gate_is_not_advised_for_models_that_were_clearly_worse(wins, is_advised):
+    gates = [match(f"g{at}", "g0", won, 40 - won, gate=True) for at, won in enumerate(wins, 1)]
+    text = verdict_text(shown(gates, run_of(len(wins) + 1, "g0")))
+    assert text.startswith("No gain was shown") and ("judge_games" in text) == is_advised
