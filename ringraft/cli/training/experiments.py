@@ -41,6 +41,9 @@ async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[s
     """Return the game of these runs, and their names as the API takes them. Raises UsageError, ClientError."""
     runs = [parse_run(word) for word in words]
     games = dict.fromkeys(run.game for run in runs)
+    game_names = {_without_players(game).partition(".")[0] for game in games}
+    if len(game_names) > 1 and any(run.generation for run in runs):
+        raise click.UsageError(f"{' and '.join(games)} are not one game; play an agent with `ringraft gauntlet start`")
     if len(games) > 1 and len({(await Datasets(client).get(game))["config"] for game in games}) > 1:
         raise click.UsageError(f"{' and '.join(games)} are different games or variants; give runs of one")
     names = [run.name or UNNAMED for run in runs]
