@@ -36,7 +36,7 @@ from chaos.machine import machine_line
 from ringraft.client import Client
 
 GAME = "engine"
-GENERATIONS = {"large": 4, "small": 2}
+GENERATIONS = {"large": 6, "small": 2}
 ALONE_BATCHES, WARM_UP_BATCHES = 50, 3
 """The games of the engine alone, in multiples of those that it plays at once. The first and the last do not count."""
 POLL_S = 2
@@ -184,7 +184,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("engine", choices=stand_in.ENGINES)
     parser.add_argument("--cards", type=int, default=4)
-    parser.add_argument("--generations", type=int, help="default: 4 of the large network, and 2 of the small one")
+    parser.add_argument("--generations", type=int, help="default: 6 of the large network, and 2 of the small one")
     parser.add_argument("--undeclared", action="store_true", help="leave parallel_games out of game.yaml")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
