@@ -124,6 +124,7 @@ def routes() -> list[Route]:
               "Start a match between two runs' best models, or two generations", "training", writes=True, body=BODY,
               problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited"),
               body_example={"config": "hex8", "names": ["baseline", "wide"]},
+              body_forms=({"properties": {"names": {"uniqueItems": True}}}, {"required": ["generations"]}),
               doc="`/training/experiments` lists it under `matches`, and `/gauntlet/status` takes its id.",
               answers=[Answer(200, "The match was started.", PlanStarted)]),
     ]  # fmt: skip
