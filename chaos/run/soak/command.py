@@ -161,7 +161,10 @@ def _print(outcome: SoakOutcome, run: str) -> None:
         Console(width=120).print(table)
     counts = outcome.counts
     if outcome.rated:
-        click.echo(f"{outcome.within_interval} of {outcome.rated} ratings have the true strength in their 95% interval")
+        click.echo(
+            f"{outcome.within_interval} of {outcome.rated} ratings have the true strength in their 95% interval; "
+            "they share most of their error, so many can miss together"
+        )
     if outcome.notices:
         click.echo(f"messages: {'; '.join(outcome.notices)}")
     click.echo(
