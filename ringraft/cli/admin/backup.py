@@ -30,6 +30,7 @@ from ringraft.cli.support.output import (
     render,
     with_output_options,
 )
+from ringraft.cli.support.system import require_linux_for_data_directory
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import Body, watchable
 from ringraft.client import ApiError
@@ -308,6 +309,7 @@ def restore(
     from ringraft.cli.admin import backup_files
     from ringraft.rescue.restore import restore as write_directory
 
+    require_linux_for_data_directory("restore all voters from here: ringraft fleet deploy --restore FILE")
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, origin):
         files = backup_files.Restore(asyncio.run(backup_files.Wanted.of(file)), files_dir, may_link=staged)

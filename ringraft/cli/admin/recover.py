@@ -11,6 +11,7 @@ import click
 from ringraft.cli.admin.backup import GAP, reported_errors, voters_of
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo, echo_err, print_fields, render, with_output_options
+from ringraft.cli.support.system import require_linux_for_data_directory
 from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
     """
     from ringraft.rescue.recover import StoppedNode
 
+    require_linux_for_data_directory()
     address = voters_of("--bind", f"x={bind}")["x"]
     others = voters_of("--learners", learners) if learners else {}
     require_path(data_dir, option="--data-dir", kind="directory", code=ExitCode.ERROR)
@@ -136,6 +138,7 @@ def empty_log_command(data_dir: Path, confirm: str | None) -> int:
     """
     from ringraft.rescue.empty_log import empty_log, find_damage
 
+    require_linux_for_data_directory()
     require_path(data_dir, option="--data-dir", kind="directory", code=ExitCode.ERROR)
     data_dir = data_dir.absolute()
     with reported_errors():

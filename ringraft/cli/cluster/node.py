@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,6 +20,7 @@ from ringraft.cli.support.help import add_alias
 from ringraft.cli.support.output import echo_err, options
 from ringraft.cli.support.process_list import hide_from_process_list
 from ringraft.cli.support.settings import overrides
+from ringraft.cli.support.system import require_linux
 
 if TYPE_CHECKING:
     from ringraft.settings.tree import Settings
@@ -140,6 +140,7 @@ node.add_command(shutdown)
 def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = False) -> int:
     from ringraft.base.join_token import PREFIX as JOIN_TOKEN_PREFIX
 
+    require_linux("a node", "start it on a Linux machine, or deploy machines from here: ringraft manual deploy")
     hide_from_process_list(JOIN_TOKEN_PREFIX)
 
     if not __debug__:
@@ -198,8 +199,7 @@ def _certificate(directory: str | None, node_id: str | None) -> dict[str, str]:
 
 
 def _end_with_parent(parent: int) -> None:
-    """On Linux, have the kernel kill this process when its parent exits, so that a killed demo leaves no nodes."""
-    if sys.platform.startswith("linux"):
-        ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() != parent:
-            raise CommandFailed(ExitCode.ERROR, f"the parent process {parent} exited before this one started")
+    """Have the kernel kill this process when its parent exits, so that a killed demo leaves no nodes."""
+    ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != parent:
+        raise CommandFailed(ExitCode.ERROR, f"the parent process {parent} exited before this one started")

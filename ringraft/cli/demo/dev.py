@@ -27,6 +27,7 @@ from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration, plural, render, with_output_options
+from ringraft.cli.support.system import require_linux_for_local_cluster
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ClientError
 from ringraft.client.nodes import Nodes
@@ -181,6 +182,7 @@ def dev(context: click.Context, /, **options: Any) -> int:
       ringraft dev
       ringraft dev --voters 1 --workers 4 --data-dir ./cluster
     """
+    require_linux_for_local_cluster()
     if context.invoked_subcommand is not None:
         if context.get_parameter_source("port") is click.core.ParameterSource.COMMANDLINE:
             context.default_map = {context.invoked_subcommand: {"port": options["port"]}}

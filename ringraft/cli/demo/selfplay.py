@@ -23,6 +23,7 @@ from ringraft.cli.demo.verify import Audit, audit
 from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration, plural, render, with_output_options
+from ringraft.cli.support.system import require_linux_for_local_cluster
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ClientError
 from ringraft.client.items import Items
@@ -193,6 +194,7 @@ def demo(
       ringraft demo
       ringraft demo --loop --generations 3
     """
+    require_linux_for_local_cluster()
     if hint := missing_for_built_in_games():
         raise CommandFailed(ExitCode.ERROR, f"the demo's games need {hint}")
     if voters < 3 and not no_kill:
