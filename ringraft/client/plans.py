@@ -34,9 +34,9 @@ class Plans(Subject, Generic[Row, Status]):
         """Start one, and return its ``id`` and ``warnings``. Give the settings as for ``dict``."""
         return await self._write(f"/{self.kind}/start", {**(settings or {}), **more}, key)
 
-    async def all(self, limit: int | None = None) -> list[Row]:
+    async def all(self, limit: int | None = None, *, consistency: str | None = None) -> list[Row]:
         """Unfinished and recent ones come first. All unfinished loops are listed, even beyond ``limit``."""
-        return await self._all(f"/{self.kind}/list", limit)
+        return await self._all(f"/{self.kind}/list", limit, consistency=consistency)
 
     async def status(self, plan_id: str, *, consistency: str | None = None) -> Status:
         """Its ``state``, progress and results."""

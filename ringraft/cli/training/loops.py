@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -13,15 +14,17 @@ from ringraft.base.outcomes import activity_of, cost_text, even_note, outcome_of
 from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import ago, echo, format_duration, plural, render, wants_csv
 from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Cell, Commands, Rows
+from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, add_field, parse_run, run_argument
 from ringraft.cli.support.sizes import traffic_text
-from ringraft.cli.training import plans
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.training import plans, several_loops
 from ringraft.cli.training.agents import (
     HASH_CHARS,
     LEAGUE,
@@ -33,6 +36,7 @@ from ringraft.cli.training.agents import (
     short_agent,
 )
 from ringraft.cli.training.generations import generations_text, rollback_lines
+from ringraft.cli.training.loop_selection import Selection, selecting
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 from ringraft.client.plans import ENDED, Loops
@@ -342,6 +346,7 @@ ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
 {ABOUT_RUNS}
 
 A loop advances a run. The commands act on the run's unfinished loop, or else on its newest, and take a loop's id too.
+With --all-variants they act on that run of each variant.
 
 If a loop fails, "loop status" says why: fix the cause, send changed code with "game add", and use "loop resume". If its
 models got worse, use "loop recover"."""
@@ -360,18 +365,80 @@ KIND = plans.Kind(
     {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
-    form=RUN_FORM, add_run=_add_run, argument=ID_ARGUMENT, example_id=EXAMPLE_RUN, title=_title,
-    takes_all_variants=True,
+    form=RUN_FORM, add_run=_add_run, example_id=EXAMPLE_RUN, title=_title,
 )  # fmt: skip
-loop = plans.group_of(KIND)
+loop = plans.listing_group(KIND)
 
-commands = Commands(Loops, loop)
-commands.write("pause", Loops.pause, "Let the running items finish, and start no more.",
-               lambda answer: f"{_title(answer)} is paused",
-               example=f"loop pause {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
-commands.write("resume", Loops.resume, "Continue a paused or failed loop, with its newest code.",
-               lambda answer: f"{_title(answer)} is running",
-               example=f"loop resume {EXAMPLE_RUN}", options=[ID_ARGUMENT])  # fmt: skip
+
+@loop.command(help=plans.start_help(KIND))
+@plans.start_options(KIND)
+@selecting(starts=True)
+@cluster_command
+async def start(target: Target, words: tuple[str, ...], wait: bool, selection: Selection) -> int:
+    body = await plans.request_of(target.client, KIND, words)
+    if selection.is_several:
+        return await several_loops.start(target.client, KIND, selection, body, wait=wait)
+    return await plans.start_plan(target.client, KIND, body, wait=wait)
+
+
+@loop.command(help=plans.status_help(KIND))
+@ID_ARGUMENT
+@selecting()
+@cluster_command
+@watchable
+async def status(target: Target, plan_id: str, selection: Selection) -> None:
+    if selection.is_several:
+        await several_loops.show(target.client, KIND, selection, parse_run(plan_id))
+    else:
+        await plans.show_plan(target.client, KIND, plan_id)
+
+
+@loop.command(help=plans.cancel_help(KIND))
+@ID_ARGUMENT
+@selecting()
+@cluster_command
+async def cancel(target: Target, plan_id: str, selection: Selection) -> int:
+    if selection.is_several:
+        return await several_loops.steer(target.client, several_loops.CANCEL, selection, parse_run(plan_id))
+    before = await Loops(target.client).status(plan_id, consistency="linearizable")
+    await plans.cancel_plan(target.client, KIND, {"id": plan_id, **before})
+    await several_loops.note_siblings(target.client, several_loops.CANCEL, before.get("config"))
+    return ExitCode.OK
+
+
+@loop.command(help=with_examples("Let the running items finish, and start no more.", f"loop pause {EXAMPLE_RUN}"))
+@ID_ARGUMENT
+@selecting()
+@cluster_command
+async def pause(target: Target, plan_id: str, selection: Selection) -> int:
+    return await _steer(target.client, several_loops.PAUSE, selection, plan_id, lambda title, _: f"{title} is paused")
+
+
+@loop.command(
+    help=with_examples("Continue a paused or failed loop, with its newest code.", f"loop resume {EXAMPLE_RUN}")
+)
+@ID_ARGUMENT
+@selecting()
+@cluster_command
+async def resume(target: Target, plan_id: str, selection: Selection) -> int:
+    return await _steer(target.client, several_loops.RESUME, selection, plan_id, lambda title, _: f"{title} is running")
+
+
+async def _steer(
+    client: Client,
+    action: several_loops.Action,
+    selection: Selection,
+    plan_id: str,
+    message: Callable[[str, Report], str],
+) -> int:
+    """Act on the selected loops and return the exit code. ``message`` gets a single loop's title and answer."""
+    if selection.is_several:
+        return await several_loops.steer(client, action, selection, parse_run(plan_id))
+    answer = await action.send(Loops(client), plan_id)
+    warn(answer.get("warnings", ()))
+    render(answer, message(_title(answer), answer))
+    await several_loops.note_siblings(client, action, answer.get("config"))
+    return ExitCode.OK
 
 
 @loop.command(
@@ -386,14 +453,17 @@ commands.write("resume", Loops.resume, "Continue a paused or failed loop, with i
 )
 @ID_ARGUMENT
 @click.argument("config", nargs=-1, required=True, metavar="KEY=VALUE…")
+@selecting()
 @cluster_command
-async def change(target: Target, plan_id: str, config: tuple[str, ...]) -> None:
+async def change(target: Target, plan_id: str, config: tuple[str, ...], selection: Selection) -> int:
     settings = dict(parse_pairs(config))
-    answer = await Loops(target.client).change(plan_id, settings)
-    warn(answer["warnings"])
-    resumed = ", which is running again" if answer.get("is_resumed") else ""
     names = dict.fromkeys(name.removeprefix("remove_") for name in settings)
-    render(answer, f"changed {', '.join(names)} of {_title(answer)}{resumed}")
+
+    def message(title: str, answer: Report) -> str:
+        resumed = ", which is running again" if answer.get("is_resumed") else ""
+        return f"changed {', '.join(names)} of {title}{resumed}"
+
+    return await _steer(target.client, several_loops.change_action(settings, config), selection, plan_id, message)
 
 
 @loop.command(

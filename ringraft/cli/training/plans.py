@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import answer_text, even_text, unfinished_text
+from ringraft.base.outcomes import even_text, unfinished_text
 from ringraft.base.run_name import FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
@@ -23,6 +23,7 @@ from ringraft.cli.support.output import (
     escape_controls,
     format_duration,
     note_limit,
+    options,
     output_format,
     plural,
     print_ids,
@@ -38,16 +39,16 @@ from ringraft.cli.support.request import Cell, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import all_variants
 from ringraft.cli.training.agents import agent_text, interval_columns, points_columns
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
-from ringraft.client import ApiError
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
 
 if TYPE_CHECKING:
+    from rich.progress import Progress
+
     from ringraft.client import Client
 
 BAR_COLUMNS = 14
@@ -111,42 +112,52 @@ class Kind:
     """The first argument of ``start``."""
     add_run: Callable[[Client, str, dict[str, Any]], Awaitable[None]] = _add_game
     """Puts that argument into the request."""
-    argument: Option | None = None
-    """The argument ``plan_id`` of the other commands, if it takes more than ids."""
     example_id: str = ""
     needs_game: bool = True
     title: Callable[[Report], str] | None = None
     """Names a plan by its status, if the id alone says too little."""
-    takes_all_variants: bool = False
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
 
 
 def _id_argument(kind: Kind) -> Option:
-    if kind.argument is not None:
-        return kind.argument
     ids = completion.from_cluster(lambda client: kind.subject(client).all(PAGE_MAX), "id")
     return click.argument("plan_id", metavar="ID", shell_complete=ids)
 
 
 def group_of(kind: Kind) -> click.Group:
+    """Return the commands of a kind of plan, each of which takes one plan."""
+    group = listing_group(kind)
+
+    @group.command(help=start_help(kind))
+    @start_options(kind)
+    @cluster_command
+    async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
+        return await start_plan(target.client, kind, await request_of(target.client, kind, words), wait=wait)
+
+    @group.command(help=cancel_help(kind))
+    @_id_argument(kind)
+    @cluster_command
+    async def cancel(target: Target, plan_id: str) -> None:
+        before = await kind.subject(target.client).status(plan_id, consistency="linearizable")
+        await cancel_plan(target.client, kind, {"id": plan_id, **before})
+
+    @group.command(help=status_help(kind))
+    @_id_argument(kind)
+    @cluster_command
+    @watchable
+    async def status(target: Target, plan_id: str) -> None:
+        await show_plan(target.client, kind, plan_id)
+
+    return group
+
+
+def listing_group(kind: Kind) -> click.Group:
+    """Return the group of a kind of plan, with only the command ``list``."""
     name, noun = kind.subject.kind, kind.noun
     nouns = f"{noun}es" if noun.endswith("ch") else f"{noun}s"
-    example_id = kind.example_id or f"{name}-3f9c2a71b0d4"
-    start_example = f"{name} start {kind.example}"
-    group = click.Group(name, help=with_examples(kind.summary, start_example, f"{name} list"))
-
-    @group.command(help=with_examples(f"Start a {noun} and print its id.\n\n{kind.options}", start_example))
-    @click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
-    @click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
-    @cluster_command
-    async def start(target: Target, words: tuple[str, ...], wait: bool, is_for_all: bool = False) -> int:
-        body = await _request(target.client, kind, words)
-        return await (_start_all if is_for_all else _start)(target.client, kind, body, wait=wait)
-
-    if kind.takes_all_variants:
-        start.params.insert(1, click.Option(["--all-variants", "is_for_all"], is_flag=True, help=all_variants.HELP))
+    group = click.Group(name, help=with_examples(kind.summary, f"{name} start {kind.example}", f"{name} list"))
 
     @group.command("list", help=with_examples(f"List {nouns}, unfinished and recent ones first.", f"{name} list"))
     @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
@@ -160,34 +171,53 @@ def group_of(kind: Kind) -> click.Group:
         if len(found) == limit:
             note_limit(plural(limit, "row"))
 
-    @group.command(help=with_examples(f"Cancel a {noun} and its unfinished items.", f"{name} cancel {example_id}"))
-    @_id_argument(kind)
-    @cluster_command
-    async def cancel(target: Target, plan_id: str) -> None:
-        before = await kind.subject(target.client).status(plan_id, consistency="linearizable")
-        done = await kind.subject(target.client).cancel(before.get("id", plan_id))
-        title = kind.title(before) if kind.title else done["id"]
-        others = unfinished_text(before.get("unfinished_runs", ()))
-        if done["status"] != "cancelled":
-            problem = f"is already {done['status']}" if done["status"] in ENDED else "was not cancelled; try again"
-            raise CommandFailed(ExitCode.ERROR, f"{title} {problem}{others}")
-        more = f", with {plural(done['count'], 'unfinished item')}" if done["count"] else ""
-        outcome = "was already cancelled, so nothing was stopped" if before["state"] in ENDED else "is cancelled"
-        render(done, f"{title} {outcome}{more}{others}")
-
-    @group.command(help=with_examples(f"Show the progress and results of a {noun}.", f"{name} status {example_id}"))
-    @_id_argument(kind)
-    @cluster_command
-    @watchable
-    async def status(target: Target, plan_id: str) -> None:
-        report = await _with_problems(target.client, kind, await kind.subject(target.client).status(plan_id))
-        details = await kind.details(target.client, report) if kind.details and not wants_document() else {}
-        render(report, lambda _: _show(kind, {**report, **details}))
-
     return group
 
 
-async def _request(client: Client, kind: Kind, words: tuple[str, ...]) -> dict[str, Any]:
+def start_help(kind: Kind) -> str:
+    text = f"Start a {kind.noun} and print its id.\n\n{kind.options}"
+    return with_examples(text, f"{kind.subject.kind} start {kind.example}")
+
+
+def cancel_help(kind: Kind) -> str:
+    return with_examples(f"Cancel a {kind.noun} and its unfinished items.", _example(kind, "cancel"))
+
+
+def status_help(kind: Kind) -> str:
+    return with_examples(f"Show the progress and results of a {kind.noun}.", _example(kind, "status"))
+
+
+def _example(kind: Kind, command: str) -> str:
+    name = kind.subject.kind
+    return f"{name} {command} {kind.example_id or f'{name}-3f9c2a71b0d4'}"
+
+
+def start_options(kind: Kind) -> Option:
+    words = click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
+    wait = click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
+    return options([words, wait])
+
+
+async def cancel_plan(client: Client, kind: Kind, before: Report) -> None:
+    """Cancel the plan that has the status ``before``. Raises CommandFailed if it is not cancelled afterwards."""
+    done = await kind.subject(client).cancel(before["id"])
+    title = kind.title(before) if kind.title else done["id"]
+    others = unfinished_text(before.get("unfinished_runs", ()))
+    if done["status"] != "cancelled":
+        problem = f"is already {done['status']}" if done["status"] in ENDED else "was not cancelled; try again"
+        raise CommandFailed(ExitCode.ERROR, f"{title} {problem}{others}")
+    more = f", with {plural(done['count'], 'unfinished item')}" if done["count"] else ""
+    outcome = "was already cancelled, so nothing was stopped" if before["state"] in ENDED else "is cancelled"
+    render(done, f"{title} {outcome}{more}{others}")
+
+
+async def show_plan(client: Client, kind: Kind, plan_id: str) -> None:
+    report = await with_problems(client, kind, await kind.subject(client).status(plan_id))
+    details = await kind.details(client, report) if kind.details and not wants_document() else {}
+    render(report, lambda _: _show(kind, {**report, **details}))
+
+
+async def request_of(client: Client, kind: Kind, words: tuple[str, ...]) -> dict[str, Any]:
     run, pairs = split_run(words)
     body = dict(parse_pairs(await expand_pairs(client, pairs, has_game=run is not None)))
     if run is not None:
@@ -197,51 +227,14 @@ async def _request(client: Client, kind: Kind, words: tuple[str, ...]) -> dict[s
     return body
 
 
-async def _start_all(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
-    """Start a plan on each variant. One that is refused does not stop the others, so the command can be repeated."""
-    subject, requests = kind.subject(client), await all_variants.requests_of(client, body)
-    rows: list[dict[str, Any]] = []
-    refusals: list[ApiError] = []
-    variants_by_warning: dict[str, list[str]] = {}
-    for variant, request in requests.items():
-        try:
-            started = await subject.start(request)
-        except ApiError as error:
-            refusals.append(error)
-            rows.append({"variant": variant, "id": None, "state": "refused", "error": error.detail})
-            continue
-        rows.append({"variant": variant, "id": started["id"], "state": "started", "error": None})
-        for warning in started.get("warnings", ()):
-            variants_by_warning.setdefault(warning, []).append(variant)
-    if len(refusals) == len(requests):
-        raise refusals[0]
-    await warn_of_missing_models(client, body)
-    warn([f"{', '.join(variants)}: {warning}" for warning, variants in variants_by_warning.items()])
-    for row in rows:
-        if wait and row["id"] is None:
-            echo_err(f"{row['variant']} was not started: {row['error']}")
-    for row in rows:
-        if wait and row["id"] is not None:
-            report = await follow(client, kind, row["id"])
-            verdict = (await kind.details(client, report)).get("verdict") if kind.details else None
-            row |= {"state": report["state"], "error": report.get("why") or report["error"], "verdict": verdict}
-    columns: dict[str, Cell] = {"ID": "id", "!VARIANT": "variant", "STATE": "state"}
-    if wait:
-        columns["!STRONGER"] = lambda row: row.get("verdict") and answer_text(row["verdict"])
-    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
-    if refusals:
-        return ExitCode.ERROR
-    return ExitCode.OK if all(row["state"] in ("started", "done") for row in rows) else ExitCode.WORK_FAILED
-
-
-async def _start(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
+async def start_plan(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
     started = await kind.subject(client).start(body)
     await warn_of_missing_models(client, body)
     warn(started.get("warnings", ()))
     if not wait:
         render(started, printed(started["id"]))
         return ExitCode.OK
-    report = await _with_problems(client, kind, await follow(client, kind, started["id"]))
+    report = await with_problems(client, kind, await follow(client, kind, started["id"]))
     detailed = {**report, **(await kind.details(client, report) if kind.details else {})}
     state = report["state"]
     hidden = set() if state == "done" else {"why", "error"}
@@ -271,21 +264,25 @@ def _show(kind: Kind, report: Report, *hidden: str) -> None:
     fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
     # They come last, because a long history would push them off the screen.
     for one in report.get("problems", ()):
-        echo(_problem_line(one))
+        echo(problem_line(one))
 
 
-async def _with_problems(client: Client, kind: Kind, report: Report) -> Report:
+async def with_problems(client: Client, kind: Kind, report: Report) -> Report:
     return {**report, "problems": await kind.problems(client, report)} if kind.problems else report
 
 
-def _problem_line(problem: Report) -> str:
+def problem_line(problem: Report) -> str:
     return escape_controls(f"{problem['severity']}: {readable(problem['cause'])}; {problem['fix']}")
 
 
 def _row(kind: Kind, row: Report) -> tuple[Any, ...]:
     own = (row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values())
+    return row["id"], row["state"], *own, age(row["created_at"]), error_cell(row)
+
+
+def error_cell(row: Report) -> str | None:
     why = None if row["state"] == "cancelled" else row.get("why") or row["error"]
-    return row["id"], row["state"], *own, age(row["created_at"]), why and readable(why)
+    return readable(why) if why else None
 
 
 def setup_lines(report: Report) -> list[str]:
@@ -301,52 +298,80 @@ def setup_lines(report: Report) -> list[str]:
 
 
 async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
-    """Wait for a gauntlet, tournament, CMA-ES search or training loop to end, and return its last status report.
+    """Wait for a plan to end, and return its last status. On Ctrl-C or an error, say that the plan goes on."""
+    echo_err(f"started {plan_id}, waiting")
+    try:
+        with progress_bars() as bar:
+            return await show_progress(client, kind, plan_id, bar)
+    except BaseException:
+        name = kind.subject.kind
+        echo_err(
+            f"nothing was cancelled, so {plan_id} goes on\n"
+            f"  to see it: ringraft {name} status {plan_id}\n"
+            f"  to end it: ringraft {name} cancel {plan_id}"
+        )
+        raise
 
-    A terminal gets a progress bar, and a log gets a line for each new activity and each minute of a setup. Both get a
-    warning when an item fails or cannot run, because the plan may keep retrying or waiting for a long time.
-    """
+
+def progress_bars() -> Progress:
+    """Return the display for ``show_progress``. It is drawn on stderr, and only on a terminal."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-    echo_err(f"started {plan_id}, waiting")
     console = stderr_console()
     text = TextColumn("{task.description}", markup=False)
     columns = (BarColumn(BAR_COLUMNS), MofNCompleteColumn(), TimeElapsedColumn(), text)
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, logged, said, warnings = bar.add_task("", total=None), "", "", GroupWarnings(client, plan_id)
-        told: set[str] = set()
-        logged_setup: tuple[str, int] | None = None
-        report: Report
-        async for report in kind.subject(client).follow(plan_id):
-            if report["state"] in ENDED:
-                continue  # This is the last one.
-            if report["state"] == "running" and "items" in report:
-                done, total, activity = kind.advance(report)
-                items = report["items"]
-                finished = sum(items.get(state, 0) for state in FINAL)
-                detail = f"{activity}, {finished} of {sum(items.values())} items done"
-                detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
-                if setups := report.get("setups"):
-                    detail = f"{activity}, setup {setup_lines(report)[0]}"
-                bar.update(task, completed=done, total=total, description=escape_controls(detail))
-                if activity != logged and not console.is_terminal:
-                    echo_err(logged := activity)
-                setup_minute = (setups[0]["node_id"], setups[0]["ran_s"] // 60) if setups else None
-                if setup_minute not in (None, logged_setup) and not console.is_terminal:
-                    logged_setup = setup_minute
-                    echo_err(escape_controls(f"setup {setup_lines(report)[0]}"))
-            elif report["state"] == "paused":
-                bar.update(task, description="paused")
-            # An endless loop has no pending items for ``warnings`` to find.
-            stuck = report.get("why") if report.get("endless") else None
-            if stuck and stuck != said:
-                console.print(f"warning: {escape_controls(readable(said := stuck))}")
-            for warning in await warnings.new():
-                console.print(f"warning: {escape_controls(warning)}")
-            for one in await kind.problems(client, report) if kind.problems else ():
-                if one["kind"] not in told:
-                    told.add(one["kind"])
-                    console.print(_problem_line(one))
+    return Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
+
+
+async def show_progress(
+    client: Client, kind: Kind, plan_id: str, bar: Progress, *, label: str = "", pause_s: float = 0.0
+) -> Report:
+    """Show a plan's progress until it ends, and return its last status.
+
+    A terminal gets a progress bar, and a log gets a line for each new activity and each minute of a setup. Both get a
+    warning when an item fails or cannot run, because the plan may keep retrying or waiting for a long time. ``label``
+    starts each line, and ``pause_s`` delays each poll.
+    """
+    import asyncio
+
+    console = bar.console
+    task, logged, said, warnings = bar.add_task(label, total=None), "", "", GroupWarnings(client, plan_id)
+    told: set[str] = set()
+    logged_setup: tuple[str, int] | None = None
+    report: Report
+    async for report in kind.subject(client).follow(plan_id):
+        if report["state"] in ENDED:
+            continue  # This is the last one.
+        if report["state"] == "running" and "items" in report:
+            done, total, activity = kind.advance(report)
+            items = report["items"]
+            finished = sum(items.get(state, 0) for state in FINAL)
+            detail = f"{activity}, {finished} of {sum(items.values())} items done"
+            detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
+            if setups := report.get("setups"):
+                detail = f"{activity}, setup {setup_lines(report)[0]}"
+            bar.update(task, completed=done, total=total, description=escape_controls(label + detail))
+            if activity != logged and not console.is_terminal:
+                logged = activity
+                echo_err(label + activity)
+            setup_minute = (setups[0]["node_id"], setups[0]["ran_s"] // 60) if setups else None
+            if setup_minute not in (None, logged_setup) and not console.is_terminal:
+                logged_setup = setup_minute
+                echo_err(escape_controls(f"{label}setup {setup_lines(report)[0]}"))
+        elif report["state"] == "paused":
+            bar.update(task, description=f"{label}paused")
+        # An endless loop has no pending items for ``warnings`` to find.
+        stuck = report.get("why") if report.get("endless") else None
+        if stuck and stuck != said:
+            console.print(f"{label}warning: {escape_controls(readable(said := stuck))}")
+        for warning in await warnings.new():
+            console.print(f"{label}warning: {escape_controls(warning)}")
+        for one in await kind.problems(client, report) if kind.problems else ():
+            if one["kind"] not in told:
+                told.add(one["kind"])
+                console.print(label + problem_line(one))
+        await asyncio.sleep(pause_s)
+    bar.remove_task(task)
     return report
 
 

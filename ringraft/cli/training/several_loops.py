@@ -1,0 +1,272 @@
+"""Starts, awaits, steers and shows the loops of a ``Selection``.
+
+One loop's refusal does not stop the others. Each loop gets a row that says what became of it, so every command can be
+repeated.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ringraft.base.outcomes import RUNS_SHOWN, answer_text
+from ringraft.base.run_name import RunName
+from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
+from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
+from ringraft.cli.support.reasons import readable, warn
+from ringraft.cli.support.request import Cell, Rows
+from ringraft.cli.training import plans
+from ringraft.cli.training.loop_selection import Selection, argument_of
+from ringraft.cli.training.plans import Kind, Report
+from ringraft.cli.work.warnings import warn_of_missing_models
+from ringraft.client import ApiError, ClientError
+from ringraft.client.plans import ENDED, Loops
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+    from ringraft.client import Client
+
+LOOPS_READ = 200
+"""The newest loops that a selection looks at. The unfinished and the failed ones are listed beyond that."""
+PAUSE_PER_LOOP_S = 0.1
+"""Each further loop delays the polls of ``--wait`` by this, so that many loops send no flood of requests."""
+NOTE_DEADLINE_S = 3.0
+
+Row = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """What a command does to each loop."""
+
+    command: str
+    applies_to: Callable[[str], bool]
+    """Whether a loop in this state has anything to do."""
+    send: Callable[[Loops, str], Awaitable[Mapping[str, Any]]]
+    arguments: Sequence[str] = ()
+    """The words that follow the run on the command line."""
+
+
+def _is_unfinished(state: str) -> bool:
+    return state not in ENDED
+
+
+PAUSE = Action("pause", lambda state: state not in (*ENDED, "paused"), Loops.pause)
+RESUME = Action("resume", lambda state: state in ("paused", "failed"), Loops.resume)
+CANCEL = Action("cancel", _is_unfinished, Loops.cancel)
+
+
+def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Action:
+    """Return the action of ``loop set``. A failed loop takes changes too, for its resume."""
+    return Action(
+        "set",
+        lambda state: state not in ("done", "cancelled"),
+        lambda loops, loop_id: loops.change(loop_id, settings),
+        arguments,
+    )
+
+
+async def start(client: Client, kind: Kind, selection: Selection, body: dict[str, Any], *, wait: bool) -> int:
+    """Start a loop for each run of the selection, and return the exit code."""
+    requests = await selection.requests(client, body)
+    rows: list[Row] = []
+    errors: list[ClientError] = []
+    try:
+        warnings: dict[str, Sequence[str]] = {}
+        for run, request in requests.items():
+            # The state stays unknown if the command is interrupted during the request.
+            row: Row = {"variant": run.game, "run": run.run, "id": None, "state": "unknown", "error": None}
+            rows.append(row)
+            try:
+                started = await Loops(client).start(request)
+            except ClientError as error:
+                errors.append(error)
+                row |= _failure(error)
+                continue
+            row |= {"id": started["id"], "state": "started"}
+            warnings[run.run] = started.get("warnings", ())
+        if all(row["state"] == "refused" for row in rows):
+            raise errors[0]
+        await warn_of_missing_models(client, body)
+        _warn_once(warnings)
+        if wait:
+            errors += await _wait(client, kind, rows)
+    except BaseException:
+        _note_unfinished(rows, selection.words(argument_of(body)))
+        raise
+    columns: dict[str, Cell] = {"ID": "id", "!VARIANT": "variant", "STATE": "state"}
+    if wait:
+        columns["!STRONGER"] = _verdict_cell
+    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
+    _note_unfinished([row for row in rows if row["state"] == "unknown"], selection.words(argument_of(body)))
+    if errors:
+        return _exit_code(errors, len(rows))
+    return ExitCode.OK if all(row["state"] in ("started", "done") for row in rows) else ExitCode.WORK_FAILED
+
+
+async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientError]:
+    """Follow all started loops at once, and write each one's end into its row. Returns the errors that ended a wait."""
+    import asyncio
+
+    started = [row for row in rows if row["id"] is not None]
+    errors: list[ClientError] = []
+
+    async def follow(bar: Progress, row: Row) -> None:
+        pause_s = PAUSE_PER_LOOP_S * (len(started) - 1)
+        try:
+            report = await plans.show_progress(client, kind, row["id"], bar, label=f"{row['run']}: ", pause_s=pause_s)
+            row |= {"state": report["state"], "error": report.get("why") or report["error"]}
+            row["verdict"] = await _verdict(client, kind, report)
+        except ClientError as error:
+            errors.append(error)
+            row |= {"state": "unknown", "error": str(error)}
+        why = f": {readable(row['error'])}" if row["error"] else ""
+        echo_err(f"{row['run']}: {row['id']} is {row['state']}{why}")
+
+    for row in rows:
+        if row["id"] is not None:
+            echo_err(f"{row['run']}: started {row['id']}, waiting")
+        elif row["state"] == "refused":
+            echo_err(f"{row['run']} was not started: {row['error']}")
+    with plans.progress_bars() as bar:
+        await asyncio.gather(*(follow(bar, row) for row in started))
+    return errors
+
+
+def _note_unfinished(rows: Sequence[Row], selected: str) -> None:
+    """Say which loops go on after the command, and how to end them."""
+    lines = [f"{row['run']} ({row['id']})" for row in rows if row["state"] == "started"]
+    lines += [f"{row['run']} (its state is unknown)" for row in rows if row["state"] == "unknown"]
+    if lines:
+        lines += [f"to see them: ringraft loop status {selected}", f"to end them: ringraft loop cancel {selected}"]
+        echo_err("\n  ".join(["nothing was cancelled, so these loops go on:", *lines]))
+
+
+async def steer(client: Client, action: Action, selection: Selection, argument: RunName) -> int:
+    """Apply the action to each selected loop that needs it, and return the exit code."""
+    rows: list[Row] = []
+    errors: list[ClientError] = []
+    warnings: dict[str, Sequence[str]] = {}
+    loops = await _selected(client, selection, argument, consistency="linearizable")
+    for run, loop in loops.items():
+        row: Row = {"variant": run.game, "run": run.run, "id": loop["id"], "state": loop["state"]}
+        row |= {"is_changed": False, "error": None}
+        rows.append(row)
+        if not action.applies_to(loop["state"]):
+            continue
+        try:
+            answer = await action.send(Loops(client), loop["id"])
+            row |= {"state": _state_after(answer, loop["state"]), "is_changed": answer["status"] != "done"}
+            if action is CANCEL and row["state"] not in ENDED:
+                row |= {"is_changed": False, "error": "it was not cancelled; try again"}
+            warnings[run.run] = answer.get("warnings", ())
+        except ClientError as error:
+            errors.append(error)
+            row["error"] = _failure(error)["error"]
+            if error.outcome == "unknown":
+                row |= {"state": "unknown", "is_changed": None}
+    _warn_once(warnings)
+    columns: dict[str, Cell] = {"ID": "id", "!RUN": "run", "STATE": "state", "!CHANGED": "is_changed"}
+    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
+    if errors:
+        return _exit_code(errors, sum(action.applies_to(loop["state"]) for loop in loops.values()))
+    if action is not CANCEL and not any(row["is_changed"] or _is_unfinished(row["state"]) for row in rows):
+        raise CommandFailed(ExitCode.ERROR, "all of these loops have ended; start others with ringraft loop start")
+    return ExitCode.ERROR if any(row["error"] for row in rows) else ExitCode.OK
+
+
+def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
+    if answer["status"] == "resumed" or answer.get("is_resumed"):
+        return "running"
+    return state_before if answer["status"] == "set" else str(answer["status"])
+
+
+async def show(client: Client, kind: Kind, selection: Selection, argument: RunName) -> None:
+    """Print a row and the problems of each selected loop. A document has each one's whole status."""
+    reports, rows = [], []
+    for loop in (await _selected(client, selection, argument)).values():
+        report = await plans.with_problems(client, kind, await Loops(client).status(loop["id"]))
+        reports.append(report)
+        rows.append({**report, "verdict": None if wants_document() else await _verdict(client, kind, report)})
+    columns: dict[str, Cell] = {"ID": "id", "STATE": "state", **kind.columns, "!STRONGER": _verdict_cell}
+    table = Rows("", columns | {"ERROR~": plans.error_cell})
+    problems = [f"{row['config']}: {plans.problem_line(problem)}" for row in rows for problem in row["problems"]]
+    render({"items": reports}, lambda _: table(rows), lambda _: problems and echo(*problems))
+
+
+async def note_siblings(client: Client, action: Action, config: str | None) -> None:
+    """Say on stderr which loops a selector would have added to a command on one run. A failed request is ignored."""
+    if config is None:
+        return
+    own_run = RunName.parse(config)
+    selection, argument = Selection.widest(own_run)
+    with suppress(ClientError):
+        loops = _current_by_run(await Loops(client, deadline_s=NOTE_DEADLINE_S).all(1))
+        siblings = [
+            f"{run.run} ({loop['state']})"
+            for run, loop in loops.items()
+            if run != own_run and selection.covers(argument, run) and action.applies_to(loop["state"])
+        ]
+        if siblings:
+            words = [action.command, selection.words(argument), *map(shlex.quote, action.arguments)]
+            left_out = f"this left out {plural(len(siblings), 'other loop')}: {_first_few(siblings)}"
+            echo_err(f"{left_out}\n  for all of them: ringraft loop {' '.join(words)}")
+
+
+async def _selected(
+    client: Client, selection: Selection, argument: RunName, *, consistency: str | None = None
+) -> dict[RunName, Report]:
+    """Return the current loop of each run in the selection. Raises CommandFailed if there is none."""
+    loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
+    selected = {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
+    if not selected:
+        unfinished = [run.run for run, loop in loops.items() if _is_unfinished(loop["state"])]
+        hint = f"the unfinished loops are of {_first_few(unfinished)}" if unfinished else "see ringraft loop list"
+        raise CommandFailed(ExitCode.NOT_FOUND, f"{selection.words(argument)} selects no loop; {hint}")
+    return selected
+
+
+def _current_by_run(loops: Iterable[Report]) -> dict[RunName, Report]:
+    """Return each run's unfinished loop, or else its newest, in the order of the runs' names."""
+    with_run = [loop for loop in loops if loop.get("config")]
+    with_run.sort(key=lambda loop: (loop["config"], _is_unfinished(loop["state"]), loop["created_at"]))
+    return {RunName.parse(loop["config"]): loop for loop in with_run}
+
+
+def _first_few(names: Sequence[str]) -> str:
+    more = f" and {len(names) - RUNS_SHOWN} more" if len(names) > RUNS_SHOWN else ""
+    return ", ".join(names[:RUNS_SHOWN]) + more
+
+
+def _failure(error: ClientError) -> Row:
+    """Return the fields of a row whose request has failed."""
+    state = "unknown" if error.outcome == "unknown" else "refused"
+    return {"state": state, "error": error.detail if isinstance(error, ApiError) else str(error)}
+
+
+def _exit_code(errors: Sequence[ClientError], loops_asked: int) -> ExitCode:
+    """Return the exit code after failed requests. Only an error that every loop had keeps its own code."""
+    if any(error.outcome == "unknown" for error in errors):
+        return ExitCode.UNKNOWN
+    codes = {exit_code(error) for error in errors}
+    return codes.pop() if len(errors) == loops_asked and len(codes) == 1 else ExitCode.ERROR
+
+
+def _warn_once(warnings_by_run: Mapping[str, Sequence[str]]) -> None:
+    runs_by_warning: dict[str, list[str]] = {}
+    for run, warnings in warnings_by_run.items():
+        for warning in warnings:
+            runs_by_warning.setdefault(warning, []).append(run)
+    warn([f"{', '.join(runs)}: {warning}" for warning, runs in runs_by_warning.items()])
+
+
+async def _verdict(client: Client, kind: Kind, report: Report) -> Report | None:
+    return (await kind.details(client, report)).get("verdict") if kind.details else None
+
+
+def _verdict_cell(row: Report) -> str | None:
+    return answer_text(row["verdict"]) if row.get("verdict") else None
