@@ -2,7 +2,7 @@
 
     python -m bench.distance                          30, 80, 150 and 250 ms apart, 0.5% packet loss, 8 writers
     python -m bench.distance --rtt 150 --loss 0 --writers 200 --failovers 0
-    python -m bench.distance --rtt 400 --fault kill   kill the leader instead of cutting it off
+    python -m bench.distance far                      400 ms apart, and kill the leader instead of cutting it off
     python -m bench.distance --build ../ringraft-old  the voters of another checkout
 
 Three voters run in their own network namespaces, joined by a switch that delays and drops packets between them. The
@@ -33,10 +33,12 @@ from rich.progress import track
 from bench.cluster import quantile
 from bench.failover import REQUEST_TIMEOUT_S, Contender, Writer, add, unknown
 from bench.hosts import Hosts
+from bench.scenarios import parse_with_scenario
 from chaos.live.environment import Unsupported
 from chaos.live.switch import LinkConditions
 from chaos.machine import machine_line
 
+SCENARIOS = {"far": "--rtt 400 --loss 2 --fault kill --seconds 20 --failovers 4 --writers 2"}
 READERS = 64
 """Concurrent reads when the writes are read back. Each takes a round trip."""
 
@@ -109,7 +111,7 @@ def main() -> int:
     parser.add_argument("--fault", choices=("isolate", "kill"), default="isolate", help="of the leader (isolate)")
     parser.add_argument("--build", type=lambda text: Path(text).resolve(), help="run the voters of this checkout")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
+    options = parse_with_scenario(parser, SCENARIOS)
     if min(*options.rtt, options.writers, options.seconds) <= 0 or not 0 <= options.loss <= 20:
         parser.error("--rtt, --writers and --seconds must be positive, and --loss between 0 and 20")
     if options.build is not None and not (options.build / "ringraft").is_dir():

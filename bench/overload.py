@@ -9,6 +9,10 @@ A caller adds, claims and completes one item after another, over its own connect
 pauses find the best rate. Then all callers begin within one period, each with its share of five times that rate. A
 caller that falls behind goes on at once, so the demand stays. At the end the demand drops to half the best rate.
 Meanwhile one worker renews a short lease.
+
+With ``--tls``, the callers' handshakes share the leader's cores. An OpenSSL that prefers the curve P-384 makes each
+cost seven times as much as with X25519. TLS sessions are not resumed: that would save at most an eighth of a handshake,
+and a ticket would outlive its certificate.
 """
 
 from __future__ import annotations

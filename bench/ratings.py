@@ -2,7 +2,7 @@
 
     python -m bench.ratings                 10 experiments of 990 generations; about 15 seconds
     python -m bench.ratings --experiments 1
-    python -m bench.ratings --experiments 1 --models 3000 --items 4 --sizes
+    python -m bench.ratings long            one experiment of 3,000 generations, with its sizes
     python -m bench.ratings --experiments 1 --models 2000 --opponents any
 
 Each model is 3 Elo stronger than the one before. It plays a gate and four rating matches, against the earlier models
@@ -28,6 +28,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from bench.scenarios import parse_with_scenario
 from chaos.machine import machine_line
 from ringraft.archive.row import render_body
 from ringraft.archive.store import Archive
@@ -40,6 +41,7 @@ from ringraft.training.history.results import Results
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import expected_score
 
+SCENARIOS: Final = {"long": "--experiments 1 --models 3000 --items 4 --sizes"}
 CONFIG: Final = "hex8_2p"
 GAIN_ELO: Final = 3
 GAMES: Final = 20
@@ -163,7 +165,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--opponents", choices=("loop", "any"), default="loop")
     parser.add_argument("--items", type=int, default=1, help="of each match")
     parser.add_argument("--sizes", action="store_true", help="also measure memory and disk")
-    given = parser.parse_args(argv)
+    given = parse_with_scenario(parser, SCENARIOS, argv)
     for name in ("experiments", "models", "items"):
         if getattr(given, name) < 1:
             parser.error(f"--{name} is {getattr(given, name)}; it must be at least 1")

@@ -31,10 +31,16 @@ import yaml
 from rich.console import Console
 
 from bench.cluster import plan_nodes, run_command
+from bench.scenarios import parse_with_scenario
 from chaos.machine import machine_line
 from ringraft.client import Client, Queue
 
 ROOT = Path(__file__).parent.parent
+SCENARIOS = {
+    "short": "--endless --span-s 40",
+    "long": "--endless --item-s 20 --span-s 200",
+    "lag": "--endless --item-s 4 --training-s 8 --span-s 120",
+}
 COLD_COMMAND = [
     "sh", "python.sh", "selfplay.py", "--model", "{model}", "--games", "{num_games}", "--seed", "{seed}",
     "--simulations", "{params.simulations}", "--out", "{out}/games.jsonl",
@@ -182,7 +188,7 @@ def main() -> None:
     parser.add_argument("--max-lag", type=int, help="the loops' max_lag")
     parser.add_argument("--span-s", type=float, default=60, help="how long to measure")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
+    options = parse_with_scenario(parser, SCENARIOS)
     for name in ("items", "games", "slots", "loops", "item_s", "training_s", "span_s"):
         if not 0 < getattr(options, name) <= 100_000:
             parser.error(f"--{name.replace('_', '-')} must be above 0 and at most 100000")

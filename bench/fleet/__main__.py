@@ -3,16 +3,18 @@
     python -m bench.fleet                           50 real workers with 8 slots and items of 30 s, for 200 s
     python -m bench.fleet --duration-s 600 --fault kill-leader
     python -m bench.fleet --duration-s 600 --tuning-s 40 --hang-percent 1
-    python -m bench.fleet --duration-s 600 --league
+    python -m bench.fleet large                     a scenario, of which the help lists the options
     python -m bench.fleet --workers 2 --light 48    light workers share a process, and send the same requests
-    python -m bench.fleet --workers 2 --light 4998 --slots 1 --item-s 900 --ramp-s 600 --curve X25519 --no-relay
+    python -m bench.fleet failover --light 498      an option beside a scenario wins
 
 It reports the slots' time in programs, the voters' requests, CPU and memory, elections, and games that no training got.
 The programs sleep for --item-s ± 40% and write 20 kB. Bytes are those of the whole loopback interface, so use an idle
 machine. Only light workers have a lower priority than the voters. A real worker needs about 100 MB of memory.
 
-A size works if the slots are busy, and there is no election and no problem. A cluster of under 20 nodes does not space
-its workers' reports out, so its items take more requests.
+To try a size, give ``--workers 2 --light N``, and the time of one item as both ``--item-s`` and ``--ramp-s``. Two cores
+carry about 2,000 light workers with one slot and items of 5 minutes. A size works if the programs get 97% of the slots'
+time, and there is no election and no problem. A cluster of under 20 nodes does not space its workers' reports out, so
+its items take more requests.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ from rich.progress import Progress
 from bench.cluster import Cluster, run_command
 from bench.fleet import game
 from bench.fleet.meter import Meter, loopback_bytes
+from bench.scenarios import parse_with_scenario
 from chaos.live import object_store
 from chaos.live.processes import NodeProcess
 from chaos.live.starters import Interpreters
@@ -55,6 +58,16 @@ PAUSE_S: Final = 15.0
 LATE_S: Final = 5.0
 """A program that is this much overdue counts as stopped."""
 REQUESTS_PER_ITEM_MAX: Final = 10
+FAILOVER: Final = "--workers 2 --slots 1 --item-s 300 --curve X25519 --fault kill-leader"
+SCENARIOS: Final = {
+    "real": "--duration-s 180",
+    "league": "--workers 5 --light 45 --duration-s 240 --league",
+    "large": "--workers 2 --light 4998 --slots 1 --item-s 900 --ramp-s 600 --duration-s 480 --curve X25519 --no-relay",
+    "failover": f"{FAILOVER} --light 998 --ramp-s 150 --duration-s 240",
+    "large-failover": f"{FAILOVER} --light 2098 --ramp-s 240 --duration-s 300",
+    "memory": "--workers 2 --light 48 --item-s 15 --duration-s 720 --bucket "
+    "--set queue.retention_s=30 --set raft.snapshot_entries=2000",
+}
 FAULTS: Final = {
     "kill-leader": "kill the leader, and start it again",
     "pause-fleet": f"stop all workers for {PAUSE_S:g} s, so that they return at once",
@@ -318,7 +331,7 @@ def parse_options() -> argparse.Namespace:
         help=f"in CI, fail on over {REQUESTS_PER_ITEM_MAX} requests an item, stopped games, a dead node or no training",
     )
     parser.add_argument("--json", action="store_true", help="print the figures as one object")
-    options = parser.parse_args()
+    options = parse_with_scenario(parser, SCENARIOS)
     for name in ("workers", "slots", "item_s", "duration_s", "model_kb"):
         if not getattr(options, name) > 0:
             parser.error(f"--{name.replace('_', '-')} is {getattr(options, name)}, and must be above 0")
