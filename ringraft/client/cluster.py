@@ -250,6 +250,7 @@ class Client:
         if not (repeatable or alone or self._has_answer):
             await self._find_node(end_s - now_s())
         hint: str | None = None
+        earlier: ClientError | None = None
         tries = 0
         unknown = False
         with self.waits.during(f"an answer to {method} {path}") as wait:
@@ -282,9 +283,11 @@ class Client:
                 must_pause = hint is None or _is_leader_overloaded(failure)
                 pause_s = self._pause_s(failure, tries, alone) if must_pause else 0.0
                 if now_s() + self._retry_needs_s(failure, pause_s, wait_s) >= end_s:
+                    failure = _reason_to_report(failure, earlier, try_s)
                     if unknown:
                         failure.outcome = "unknown"
                     raise failure
+                earlier = failure
                 await asyncio.sleep(pause_s)
 
     def _headers_of_try(self, answer_s: float) -> dict[str, str]:
@@ -514,6 +517,12 @@ class Client:
 def _may_pass(failure: ClientError) -> bool:
     """Whether another address, or a later try, may succeed."""
     return not isinstance(failure, ApiError) or failure.retryable
+
+
+def _reason_to_report(last: ClientError, earlier: ClientError | None, try_s: float) -> ClientError:
+    """The last try's failure, or the refusal before it if that try only lacked the time for an answer."""
+    lacked_time = isinstance(last.__cause__, TimeoutError) and try_s < TRY_S
+    return earlier if lacked_time and isinstance(earlier, ApiError) else last
 
 
 def _why_broken(error: Exception) -> str:

@@ -112,6 +112,25 @@ async def test_the_dashboard_passes_a_proxys_500():
             assert await page.read() == b"whole"
 
 
+async def test_a_last_try_that_runs_out_of_time_keeps_the_reason_of_the_refusal_before_it():
+    has_ended = asyncio.Event()
+
+    async def refusing(request):
+        return problem(503, "store_unavailable")
+
+    async def slow(request):
+        await has_ended.wait()
+        return problem(503, "store_unavailable")
+
+    async with serving(refusing) as first, serving(slow) as second, Client([first, second]) as client:
+        try:
+            with pytest.raises(ApiError) as caught:
+                await client.post("/data/store/upload", {}, key="key", deadline_s=TRY_S)
+        finally:
+            has_ended.set()
+    assert (caught.value.code, caught.value.outcome) == ("store_unavailable", "unknown")
+
+
 async def test_no_hurried_last_try_hides_that_voters_must_be_upgraded():
     async def leader(request):
         is_hurried = float(request.headers["X-Ringraft-Timeout"]) < 1
