@@ -38,7 +38,6 @@ from ringraft.client import Client, Queue
 ROOT = Path(__file__).parent.parent
 SCENARIOS = {
     "short": "--endless --span-s 40",
-    "long": "--endless --item-s 20 --span-s 200",
     "lag": "--endless --item-s 4 --training-s 8 --span-s 120",
 }
 COLD_COMMAND = [
