@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Mapping, Sequence
 
 
@@ -13,6 +12,6 @@ def parse_with_scenario(
     """Return the options, with those of the scenario that the arguments name. An option beside it wins."""
     listing = "; ".join(f"{name} is {options}" for name, options in scenarios.items())
     parser.add_argument("scenario", nargs="?", choices=scenarios, help=f"a set of options: {listing}")
-    given = sys.argv[1:] if arguments is None else arguments
-    scenario = parser.parse_args(given).scenario
-    return parser.parse_args([*scenarios.get(scenario, "").split(), *given])
+    scenario = parser.parse_args(arguments).scenario
+    preset = parser.parse_args(scenarios.get(scenario, "").split())
+    return parser.parse_args(arguments, preset)

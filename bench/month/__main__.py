@@ -1,7 +1,7 @@
 """Plays whole months of the examples' loops with all safeguards on virtual time, and plants faults into copies of them.
 
     python -m bench.month                                       about five minutes
-    python -m bench.month --kinds quick --generations 300 --months 100
+    python -m bench.month quick --months 100                    only quick months of 300 generations
     python -m bench.month --check                               the short run of CI, which fails on a broken promise
 
 The state machine, controller, planners, ratings, verdict, problems and notices are the real ones. Workers and games are
@@ -26,8 +26,10 @@ from bench.month.full import FullMonth
 from bench.month.month import DAY_MS, KNOBS, Month
 from bench.month.quick import QuickMonth
 from bench.month.truth import DAYS
+from bench.scenarios import parse_with_scenario
 from ringraft.state.records import ACTIVE
 
+SCENARIOS: Final = {"quick": "--kinds quick --generations 300"}
 KINDS: Final[Mapping[str, type[Month]]] = {"quick": QuickMonth, "full": FullMonth}
 MONTHS: Final = {("quick", 300): 20, ("quick", 3000): 4, ("full", 300): 1, ("full", 3000): 0}
 """By kind and generations: how many months each example plays. A full one of 3,000 takes minutes."""
@@ -119,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--read-always", action="store_true", help="fit the ratings after every match, which is slow")
     parser.add_argument("--check", action="store_true", help="play one short month of each kind and example")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args(arguments)
+    options = parse_with_scenario(parser, SCENARIOS, arguments)
     if options.check:
         options.generations, options.months = [300], 1
     all_played: list[Played] = []

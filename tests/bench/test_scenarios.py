@@ -15,5 +15,5 @@ def test_a_scenario_replaces_the_defaults_and_a_given_option_wins(arguments, rtt
     parser = argparse.ArgumentParser()
     parser.add_argument("--rtt", type=int, nargs="+", default=[30])
     parser.add_argument("--writers", type=int, default=8)
-    options = parse_with_scenario(parser, {"far": "--rtt 400 --writers 2"}, arguments.split())
+    options = parse_with_scenario(parser, {"far": "--writers 2 --rtt 400"}, arguments.split())
     assert (options.rtt, options.writers) == (rtt, writers)
