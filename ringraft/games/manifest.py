@@ -140,7 +140,10 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
             fix='write a pattern in quotes such as "**/*.npz", or a list of them',
         ),
     },
-    "train": {"opponent": _OPPONENT},
+    "train": {
+        "opponent": _OPPONENT,
+        "stable_names": Field(Boolean(), "With true, a file has the same name in `{files_dir}` in every window."),
+    },
     "match": {
         "parallel_games": _PARALLEL_GAMES,
         "simulations": Field(
@@ -264,6 +267,8 @@ class Stage:
     """For ``match``: the parameter that ``MODEL@800`` overrides for one player. None if it takes no such agents."""
     parallel_games: int | None = None
     """For ``selfplay`` and ``match``: how many games the command plays at once, if game.yaml says so."""
+    stable_names: bool = False
+    """For ``train``: whether the names in ``{files_dir}`` come from the files' hashes, and not from their order."""
 
     @property
     def asks_for_gpu(self) -> bool:
@@ -494,6 +499,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         data=tuple(fields.get("data", ())),
         simulations=fields.get("simulations"),
         parallel_games=fields.get("parallel_games"),
+        stable_names=fields.get("stable_names", False),
     )
 
 

@@ -35,7 +35,7 @@ ADDED_IN: Final = {
         "match.{opponent_simulations}",
         "match.{agents_simulations}",
     ),
-    7: ("selfplay.parallel_games", "match.parallel_games", "points", "match.deals_per_round"),
+    7: ("selfplay.parallel_games", "match.parallel_games", "points", "match.deals_per_round", "train.stable_names"),
 }
 """The fields and placeholders that each release added. The settings under ``loop`` declare their own ``since``."""
 _RELEASE_OF: Final = {

@@ -167,7 +167,7 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
         found = toy.get("n1", f"/loop/status?id={name}&consistency=linearizable").body
         return found.get("state") in ("done", "failed") and found
 
-    damaged = "games-1002000.gz"
+    damaged = "games-2.gz"
     assert damaged in eventually(ended)["why"]
     fix = eventually(lambda: [line for line in cli(toy, "status").stdout.splitlines() if "dataset exclude" in line])
     assert "several files" in cli(toy, "dataset", "exclude", "packed", "--file", "games.gz").stderr

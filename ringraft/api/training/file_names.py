@@ -50,7 +50,7 @@ async def resolve(
     rules = rules_of(tables, dataset.key)
     is_including = call.request.path.endswith("/include")
     excluded = [one.selection.file for one in rules if one.file_name == name]
-    # Several files may have had this name, and the newest use of it is the one meant.
+    # Names in ``{files_dir}`` are numbered anew for each window, so the newest use of it is the one meant.
     if known := (suspects + excluded if is_including else suspects):
         return known[-1], name
     found = await _by_prefix(name, pages) if PREFIX.fullmatch(name) else []

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ringraft.data.store import CHUNK_BYTES, NoSuchFile, open_plain
-from ringraft.worker.files.window import LINKS_DIRECTORY, first_files_in, link_names
+from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, stable_name
 from ringraft.worker.task import WINDOW_FILE
 
 WORD: Final = re.compile(r"[^\s/'\"`()\[\]<>=:,;]+")
@@ -46,8 +46,7 @@ def suspect_in(output: str, run: Path, windows: Path) -> Suspect | None:
     except NoSuchFile:
         return None
     paths = [path for path in listed if path.is_relative_to(windows) and ".." not in path.parts]
-    has_links = (run / LINKS_DIRECTORY).is_dir()
-    names = list(link_names(paths, first_files_in(run))) if has_links else [path.name for path in paths]
+    names = _names_seen(paths, run / LINKS_DIRECTORY)
     known = set(names)
     name = next((word for each in reversed(WORD.findall(output)) if (word := each.rstrip(".")) in known), None)
     files = [one for one in zip(names, paths, strict=True) if name in (None, one[0])]
@@ -55,6 +54,13 @@ def suspect_in(output: str, run: Path, windows: Path) -> Suspect | None:
         files = _damaged(files) if name is not None or OF_COMPRESSION.search(output) else []
     found = _last_path_in(str(files[0][1])) if files else None
     return None if found is None else Suspect(files[0][0], found.sha256)
+
+
+def _names_seen(paths: Sequence[Path], links: Path) -> list[str]:
+    """Return the names under which the trainer got the files. ``links`` is its ``{files_dir}``, if it had one."""
+    if not paths or not links.is_dir():
+        return [path.name for path in paths]
+    return list(link_names(paths, are_stable=os.path.lexists(links / stable_name(paths[-1]))))
 
 
 def _last_path_in(text: str) -> Suspect | None:

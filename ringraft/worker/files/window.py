@@ -17,15 +17,15 @@ import shutil
 import tarfile
 import threading
 import time
-from collections import Counter, defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
-from ringraft.data.store import SHA256, NoRoom, NoSuchFile, Store, StoreError, open_plain
+from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.state.training.results import VIEWER_FILE
@@ -39,8 +39,6 @@ from ringraft.worker.task import WINDOW_FILE, ArgumentError
 DIRECTORY: Final = "windows"
 LINKS_DIRECTORY: Final = "files"
 """In a training's run directory: its ``{files_dir}``."""
-FIRST_FILES: Final = "first-files.txt"
-"""In a training's run directory: the paths of those files of its window that are of the dataset's first item."""
 WINDOWS_KEPT: Final = 4
 """The files of this many of a dataset's last windows stay, so that trainings of different sizes can alternate."""
 UNUSED_S: Final = 7 * 86_400.0
@@ -50,9 +48,10 @@ FOLLOWED_S: Final = 6 * 3600.0
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
-HASH_DIGITS: Final = 12
-"""A file without a time of play is numbered by this much of its SHA-256."""
-_PLACE: Final = re.compile(r"/(?:(?P<time_ms>\d+)-)?(?P<sha256>[0-9a-f]{64})(?:-\d+)?/(?:(?P<member>\d+)/)?[^/]+$")
+HASH_DIGITS: Final = 16
+"""A stable name has this much of its file's SHA-256."""
+NAME_BYTES_MAX: Final = 255
+_PLACE: Final = re.compile(r"/(?:\d+-)?(?P<sha256>[0-9a-f]{64})(?:-\d+)?/(?:(?P<member>\d+)/)?[^/]+$")
 """The end of the path of a training's file. A ``member`` was unpacked from an archive."""
 NO_GAMES: Final = (
     "{0} had no games when this training was added, or all are excluded: add selfplay first, import some, or see the "
@@ -98,8 +97,7 @@ class Windows:
         ``dataset`` is the item's ``game_dataset``. Returns the files that no node has. Raises ArgumentError,
         ClientError, TransferFailed, StoreError, OSError.
         """
-        key = dataset["dataset"]
-        files, first_files = await self._read(dataset)
+        key, files = dataset["dataset"], await self._read(dataset)
         if not files:
             raise ArgumentError(NO_GAMES.format(key))
         self._running[key].append(files[0][1])
@@ -126,7 +124,6 @@ class Windows:
             reason = next(iter(missing.values()), "it was deleted")
             raise TransferFailed(f"no node has any of the {len(files)} files of the window: {reason}")
         lacking = await in_thread(_write_list, run / WINDOW_FILE, files, paths)
-        await in_thread(_write_list, run / FIRST_FILES, first_files, paths)
         if lacking:
             note(f"continuing without {len(lacking)} files of the window that no node has, such as {lacking[0]}")
         return lacking
@@ -172,20 +169,14 @@ class Windows:
         with self._evicting:  # From here on, ``release`` sees that this training runs.
             return _prune(self._staging.files.store, directory, oldest_ms, in_use, user)
 
-    async def _read(self, dataset: Mapping[str, Any]) -> tuple[Files, Files]:
-        """Return the window's files, and those of the dataset's first item among them.
-
-        A file that several items have produced counts as of the first.
-        """
+    async def _read(self, dataset: Mapping[str, Any]) -> Files:
+        """The window's files. One that several items have produced counts as of the first."""
         times: dict[str, int] = {}
-        first_files: Files = ()
         async for page in self._pages(dataset):
             for item in page["items"]:
                 for time_ms, file in enumerate(item["files"], item["time_ms"]):
                     times.setdefault(file["sha256"], time_ms)
-                if item.get("position") == 0:
-                    first_files = list(times.items())
-        return list(times.items()), first_files
+        return list(times.items())
 
     async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
@@ -209,46 +200,41 @@ class Windows:
             first = page["next"]
 
 
-def first_files_in(run: Path) -> set[Path]:
-    """Return the paths in a training's ``FIRST_FILES``. It has none if its config names the files."""
-    try:
-        with open_plain(run / FIRST_FILES) as file:
-            return {Path(os.fsdecode(line)) for line in file.read().splitlines()}
-    except NoSuchFile:
-        return set()
+def link_names(files: Iterable[Path], *, are_stable: bool) -> Iterator[str]:
+    """Yield the files' names in one directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``.
 
-
-def link_names(files: Sequence[Path], first_files: Container[Path] = ()) -> Iterator[str]:
-    """Yield the files' names in one directory. Each of several ``games.bin.gz`` becomes ``games-NUMBER.bin.gz``.
-
-    The number does not depend on the other files, because trainers hold games out by the name of their file. For that
-    reason the dataset's ``first_files`` keep the names that they had while they were alone.
+    Trainers rely on that numbering, although it shifts as the window moves. So stable names are a game's choice.
     """
-    uses = Counter(path.name for path in files)
-    plain = {path.name for path in files if uses[path.name] == 1 or path in first_files}
-    taken = set(plain)
+    numbers: dict[str, int] = {}
+    taken: set[str] = set()
     for path in files:
-        name = path.name
-        if name in plain:
-            plain.remove(name)  # The files are oldest first.
-        else:
-            dot = (name + ".").index(".", 1)
-            stem, suffixes = f"{name[:dot]}-{_number_of(path)}", name[dot:]
-            name, copies = stem + suffixes, 1
-            while name in taken:
-                copies += 1
-                name = f"{stem}-{copies}{suffixes}"
-            taken.add(name)
+        name = wanted = stable_name(path) if are_stable else path.name
+        while name in taken:
+            numbers[wanted] = numbers.get(wanted, 1) + 1
+            name = _tagged(wanted, str(numbers[wanted]))
+        taken.add(name)
         yield name
 
 
-def _number_of(path: Path) -> str:
-    """Return a window's file's time of play, so that the numbers give the order. Any other's comes from its hash."""
+def stable_name(path: Path) -> str:
+    """Return a file's name with the start of its SHA-256, or with its archive's and its position in that."""
     place = _PLACE.search(str(path))
     if place is None:
-        return "1"
-    number = place["time_ms"] or str(int(place["sha256"][:HASH_DIGITS], 16))
-    return number if place["member"] is None else f"{number}-{place['member']}"
+        return path.name
+    tag = place["sha256"][:HASH_DIGITS]
+    return _tagged(path.name, tag if place["member"] is None else f"{tag}-{place['member']}")
+
+
+def _tagged(name: str, tag: str) -> str:
+    """Return the name with ``-tag`` before its suffixes. If that is too long for a file, the name is shortened."""
+    dot = (name + ".").index(".", 1)
+    stem, suffixes = name[:dot], name[dot:]
+    while len(os.fsencode(tagged := f"{stem}-{tag}{suffixes}")) > NAME_BYTES_MAX:
+        if len(stem) > 1:
+            stem = stem[:-1]
+        else:
+            suffixes = suffixes[1:]
+    return tagged
 
 
 def _steps(files: Files) -> Iterator[Files]:

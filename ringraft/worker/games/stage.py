@@ -28,7 +28,7 @@ from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
-from ringraft.worker.files.window import LINKS_DIRECTORY, first_files_in, link_names, unpack_overflow
+from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.games import unread
 from ringraft.worker.games.results import Run, stored, winners_share
@@ -348,7 +348,7 @@ def _provide_games(item: _Item) -> _Games:
     if "files" in used and not item.stage.warm:
         files = _fitting(files, item.note, may_cut=item.config.get("is_default_window", False))
     if "files_dir" in used:
-        _link_all(files, files_dir)
+        _link_all(files, files_dir, are_stable=item.stage.stable_names)
     if not item.stage.warm and (unknown := sorted(used.intersection(TOTALS) - item.config.keys())):
         raise ArgumentError(f"{{{unknown[0]}}} is unknown until every voter runs release 0.3 or later; upgrade them")
     window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
@@ -540,10 +540,10 @@ def _kept(staged: Path, directory: Path) -> Path:
     return path
 
 
-def _link_all(files: Sequence[Path], directory: Path) -> None:
-    """Put ``files`` into a new directory of the run directory."""
+def _link_all(files: Sequence[Path], directory: Path, *, are_stable: bool) -> None:
+    """Put ``files`` into one new directory."""
     directory.mkdir()
-    for path, name in zip(files, link_names(files, first_files_in(directory.parent)), strict=True):
+    for path, name in zip(files, link_names(files, are_stable=are_stable), strict=True):
         try:
             os.link(path, f"{directory}/{name}")
         except OSError:  # Another file system, or another user's file.

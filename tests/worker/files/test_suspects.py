@@ -44,21 +44,19 @@ def test_it_is_the_file_that_was_named_last_or_else_the_damaged_one(suspect, out
 
 def test_a_name_in_the_directory_of_links_stands_for_the_linked_file(suspect, tmp_path):
     (tmp_path / "files").mkdir()
-    assert [suspect(f"bad: files/{name}") for name in ("games-1.gz", "games-3.gz")] == [
-        ("games-1.gz", 1),
+    assert [suspect(f"bad: files/{name}") for name in ("games.gz", "games-3.gz")] == [
+        ("games.gz", 1),
         ("games-3.gz", 3),
     ]
     assert suspect(CUT_SHORT) == ("games-2.gz", 2)
 
 
-def test_a_name_in_the_directory_of_links_stays_as_the_window_moves():
-    ends = ["games.db", "games.db", "own.db", "0/games.db", "1/games.db", "games.db"]
-    paths = [Path(f"/windows/g_2p/{time_ms}-{time_ms:064x}-9/{end}") for time_ms, end in enumerate(ends, 70)]
-    names = ["games-70.db", "games-71.db", "own.db", "games-73-0.db", "games-74-1.db", "games-75.db"]
-    for first in range(4):
-        assert list(link_names(paths[first : first + 3])) == names[first : first + 3]
-    assert list(link_names(paths[:1])) == ["games.db"]
-    assert len(set(link_names([*paths, paths[2].with_name("games-70.db")]))) == 7
+def test_a_stable_name_stands_for_the_linked_file(suspect, tmp_path):
+    (tmp_path / "files").mkdir()
+    names = list(link_names(map(Path, (tmp_path / WINDOW_FILE).read_text().splitlines()), are_stable=True))
+    for name in names:
+        (tmp_path / "files" / name).touch()
+    assert [suspect(f"bad: files/{names[2]}"), suspect(CUT_SHORT)] == [(names[2], 3), (names[1], 2)]
 
 
 def test_no_file_outside_the_windows_is_read(suspect, tmp_path):

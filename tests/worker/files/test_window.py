@@ -176,11 +176,16 @@ async def test_a_former_trainer_fetches_no_more_games(trainer):
     assert trainer.fetched == [first]
 
 
-async def test_a_file_has_one_name_in_the_directory_of_links_while_the_window_grows_and_moves(trainer):
-    for number in range(3):
-        trainer.play(b"%d" % number)
-    trainer.items = [item | {"position": position} for position, item in enumerate(trainer.items)]
-    names = ["games.bin", "games-2000.bin", "games-3000.bin"]
-    for first, end in ((0, 1), (0, 2), (0, 3), (1, 3)):
+async def test_links_are_numbered_in_each_window_and_stable_names_stay_while_it_grows_and_moves(trainer):
+    stable_names = [f"games-{trainer.play(b'%d' % number)[:16]}.bin" for number in range(3)]
+    for first, end in ((0, 1), (0, 2), (0, 3), (1, 3), (2, 3)):
         paths = await trainer.stage(first, end)
-        assert list(window.link_names(paths, window.first_files_in(trainer.root / "run"))) == names[first:end]
+        assert list(window.link_names(paths, are_stable=True)) == stable_names[first:end]
+        numbered = ["games.bin", "games-2.bin", "games-3.bin"][: end - first]
+        assert list(window.link_names(paths, are_stable=False)) == numbered
+
+
+def test_stable_names_differ_within_an_archive_and_fit_the_file_system(tmp_path):
+    ends = ["0/games.db", "1/games.db", "é" * 126 + ".db"]
+    names = list(window.link_names([tmp_path / f"70-{'a' * 64}-9" / end for end in ends], are_stable=True))
+    assert names == [f"games-{'a' * 16}-0.db", f"games-{'a' * 16}-1.db", f"{'é' * 117}-{'a' * 16}.db"]

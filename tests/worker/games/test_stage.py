@@ -112,13 +112,20 @@ def test_a_result_that_a_child_prints_after_the_exit_counts(task):
     assert run(task("cmaes", script)).result["fitness"] == 1
 
 
+def test_a_trainer_that_asks_for_stable_names_gets_them(task):
+    script = 'ls "$1" > "$out/model"'
+    made = task("training", script, "{files_dir}", config={"files": [A, B]}, train={"stable_names": True})
+    run(made)
+    assert lines(made, "model") == [f"games-{A[:16]}.bin.gz", f"games-{B[:16]}.bin.gz"]
+
+
 def test_training_gets_the_available_files_under_their_original_names(task):
     script = f'{RECORD}; (cd "$1"; grep . *) > "$out/dir"; mkdir "$out/m"; printf net > "$out/m/net.pt"\n'
     script += """echo '{"model": "m/net.pt", "loss": 0.5}'"""
     made = task("training", script, "{files_dir}", "{model}", "{files}", config={"files": [A, C, B, A], "model": B})
     result = run(made).result
     assert lines(made)[1:] == [str(made.inputs[sha256]) for sha256 in (B, A, B)]
-    assert sorted(lines(made, "dir")) == [f"games-{0xAAAAAAAAAAAA}.bin.gz:a", f"games-{0xBBBBBBBBBBBB}.bin.gz:b"]
+    assert sorted(lines(made, "dir")) == ["games-2.bin.gz:b", "games.bin.gz:a"]
     assert result["model"] == hashlib.sha256(b"net").hexdigest()
     assert (result["model_name"], result["files_missing"], result["loss"]) == ("m/net.pt", [C], 0.5)
 
