@@ -23,10 +23,17 @@ def audit() -> None:
 
 ENTRIES = Rows(
     "items",
-    {"^WHEN": lambda one: ago(one["at"]), "BY": "by", "?NODE": "node_id", "!ACTION": "action",
-     "?EFFECTS": lambda one: ",".join(one.get("effects", ())), "DETAIL~": "detail", "=+NUMBER#": "number"},
+    {
+        "^WHEN": lambda one: ago(one["at"]),
+        "BY": "by",
+        "?NODE": "node_id",
+        "!ACTION": "action",
+        "?EFFECTS": lambda one: ",".join(one.get("effects", ())),
+        "DETAIL~": "detail",
+        "=+NUMBER#": "number",
+    },
     "the audit log is empty",
-)  # fmt: skip
+)
 
 
 def _print_entries(page: Answer) -> None:
@@ -37,15 +44,26 @@ def _print_entries(page: Answer) -> None:
 
 commands = Commands(Admin, audit)
 commands.read(
-    "list", Admin.audit, "List the entries, newest first.", _print_entries,
+    "list",
+    Admin.audit,
+    "List the entries, newest first.",
+    _print_entries,
     example="audit list --limit 10",
-    options=[click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True,
-                          help="Maximum number of entries."),
-             click.option("--role", help="Only the entries of this role, such as submitter.")],
-)  # fmt: skip
+    options=[
+        click.option(
+            "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Maximum number of entries."
+        ),
+        click.option("--role", help="Only the entries of this role, such as submitter."),
+    ],
+)
 commands.write(
-    "note", Admin.note, "Add your own entry to the audit log.", "added audit entry {number}",
+    "note",
+    Admin.note,
+    "Add your own entry to the audit log.",
+    "added audit entry {number}",
     example="audit note maintenance --detail 'replaced the disk of gpu-1'",
-    options=[click.argument("action"),
-             click.option("--detail", default="", help="A description to store with the entry.")],
-)  # fmt: skip
+    options=[
+        click.argument("action"),
+        click.option("--detail", default="", help="A description to store with the entry."),
+    ],
+)

@@ -112,8 +112,14 @@ OFFERS = Rows("items", {
               help="Also run this game's setup and stages, and measure its self-play.")  # fmt: skip
 @games_option
 @param_option
-@click.option("--play-s", type=click.IntRange(1, 3600), metavar="S", default=60, show_default=True,
-              help="How long to time self-play. A slow game gets longer.")  # fmt: skip
+@click.option(
+    "--play-s",
+    type=click.IntRange(1, 3600),
+    metavar="S",
+    default=60,
+    show_default=True,
+    help="How long to time self-play. A slow game gets longer.",
+)
 @click.option("--limit-s", type=click.IntRange(1, 86_400), metavar="S", default=7200, show_default=True,
               help="Give the machine back after this time at the latest.")  # fmt: skip
 @click.option("--any-image", is_flag=True, help="Rent even if the image's name says that it cannot work.")

@@ -190,9 +190,13 @@ async def test_rating_games_use_the_agents_of_the_current_version(run, kind):
 @both_kinds
 @pytest.mark.parametrize(
     ("lines", "named"),
-    [({"match": None}, "match"), ({"selfplay": None}, "selfplay"), ({"players": 3}, "num_players"),
-     ({"boards": "{small: {size: 3}}"}, "size")],
-)  # fmt: skip
+    [
+        ({"match": None}, "match"),
+        ({"selfplay": None}, "selfplay"),
+        ({"players": 3}, "num_players"),
+        ({"boards": "{small: {size: 3}}"}, "size"),
+    ],
+)
 async def test_a_version_that_a_loop_cannot_run_is_refused_and_one_that_came_unchecked_can_be_left(
     run, kind, lines, named
 ):

@@ -7,9 +7,15 @@ from tests.api.finishing import ok
 from tests.api.training.experiments import HEX, A, B, games
 
 LISTINGS = (
-    "work list", "work list -q", "work list --json", "work compare --group sweep",
-    "loop list", "elo leaderboard", "elo history", "audit list",
-)  # fmt: skip
+    "work list",
+    "work list -q",
+    "work list --json",
+    "work compare --group sweep",
+    "loop list",
+    "elo leaderboard",
+    "elo history",
+    "audit list",
+)
 
 
 async def test_a_listing_says_that_it_stops_at_its_limit(run_at):
