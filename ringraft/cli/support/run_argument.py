@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any
@@ -125,9 +125,13 @@ async def model_of(client: Client, run: RunName) -> str:
     """Return the model of a generation, or else the run's best one. Raises CommandFailed, ClientError."""
     if run.generation is not None:
         return (await Models(client).named(str(run)))["model"]
-    models = await Models(client).get(run.run)
+    return best_model(await Models(client).get(run.run))
+
+
+def best_model(models: Mapping[str, Any]) -> str:
+    """Return the best model in the answer about a run. Raises CommandFailed if it has none."""
     if models["model"] is None:
         others = models.get("experiments")
         hint = f"try {', '.join(others[:5])}" if others else "see `ringraft model list`"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{models['config']} has no best model yet; {hint}")
-    return models["model"]
+    return str(models["model"])

@@ -28,10 +28,10 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Rows
-from ringraft.cli.support.run_argument import ABOUT_RUNS, config_of, given_twice, model_of, run_argument
+from ringraft.cli.support.run_argument import ABOUT_RUNS, best_model, config_of, given_twice, model_of, run_argument
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import model_show
+from ringraft.cli.training import model_info, model_show
 from ringraft.cli.training.generations import (
     cancelled_text,
     print_generations,
@@ -154,33 +154,61 @@ model.add_command(model_show.games)
 @model.command()
 @run_argument(takes_generation=True, metavar=f"{FORM}|SHA256")
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", help="The directory to put it in.")
+@click.option(
+    "--info/--no-info",
+    "wants_info",
+    default=None,
+    help="Write NAME.info.json beside it. Default: only if you type the command at a prompt.",
+)
 @cluster_command
-async def download(target: Target, run: RunName, to: Path) -> None:
+async def download(target: Target, run: RunName, to: Path, wants_info: bool | None) -> int:
     """Download a model's file or directory, and print its path.
 
-    A run without @N stands for its best model. A hash may be shortened to 8 characters.
+    A run without @N stands for its best model. A hash may be shortened to 8 characters. The info has its run,
+    generation, parameters, rating and version of the code.
 
     \b
     Examples:
-      ringraft model download hex8 --to best
+      ringraft model download hex8 --to best --info
       ringraft model download hex8@40
     """
     from ringraft.cli.training.model_files import get_model
 
-    sha256 = await _named(target.client, run)
+    sha256, config, generation = await _named(target.client, run)
     with local_files():
         path = await get_model(target.client, sha256, to)
-    render({"model": sha256, "path": str(path)}, printed(path))
+    info_path, written, exit_code = model_info.path_beside(path), None, ExitCode.OK
+    writes_info = model_info.is_typed_at_prompt() if wants_info is None else wants_info
+    try:
+        with local_files():
+            if model_info.is_ours(info_path):
+                await asyncio.to_thread(info_path.unlink)  # It describes the model that had this name before.
+            if writes_info:
+                model_info.write_info(info_path, await model_info.read_info(target.client, sha256, config, generation))
+                written = str(info_path)
+    except (ClientError, CommandFailed) as error:
+        warn([f"the model is downloaded, but its info was not written: {error}"])
+        exit_code = ExitCode.ERROR if wants_info else ExitCode.OK
+    note = f"its generation, parameters and rating are in {written}" if written else ""
+    render({"model": sha256, "path": str(path), "info": written}, printed(path), note)
+    return exit_code
 
 
-async def _named(client: Client, run: RunName) -> str:
-    """The model that a run, a generation or a hash stands for. Raises CommandFailed, ClientError."""
+async def _named(client: Client, run: RunName) -> tuple[str, str | None, int | None]:
+    """Return the model that the argument stands for, and its run and generation unless that is a hash.
+
+    Raises CommandFailed, ClientError.
+    """
     name = str(run)
     if SHA256.match(name.lower()):
-        return name.lower()
+        return name.lower(), None, None
     if PREFIX.fullmatch(name.lower()) and not await if_found(Models(client).get(name)):
-        return await _expanded(client, name)
-    return await model_of(client, run)
+        return await _expanded(client, name), None, None
+    if run.generation is not None:
+        named = await Models(client).named(name)
+        return named["model"], named["config"], run.generation
+    models = await Models(client).get(run.run)
+    return best_model(models), models["config"], models.get("generation")
 
 
 async def _expanded(client: Client, prefix: str) -> str:

@@ -1,0 +1,134 @@
+"""The file that says what a downloaded model is: its run, generation, parameters, rating and version of the code.
+
+A script may take the only file of its directory, or all of them. So the file is written unasked only for a person.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.client.ratings import Ratings
+from ringraft.client.subject import if_found
+from ringraft.client.training import Models
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+SUFFIX: Final = ".info.json"
+FORMAT: Final = "ringraft-model-info"
+"""Marks the file as ours, so that a later download may replace it."""
+BYTES_MAX: Final = 1 << 20
+"""A larger file of that name is not read, and counts as the user's."""
+PARAMS_PREFIX: Final = "params."
+
+Row = Mapping[str, Any]
+
+
+def is_typed_at_prompt() -> bool:
+    """Return whether a person has typed this command. Only an interactive shell gives it a process group of its own."""
+    return sys.stdout.isatty() and os.getpgrp() == os.getpid()
+
+
+async def read_info(client: Client, sha256: str, config: str | None, generation: int | None) -> dict[str, Any]:
+    """Return what the cluster knows of a model, with None for the rest. Raises ClientError.
+
+    ``config`` and ``generation`` are those by which the user has named it, if any.
+    """
+    if config is None:
+        config, generation = await _origin(client, sha256)
+    details: Row = {}
+    if config is not None and generation is not None:
+        page = await if_found(Models(client).details(config, first=generation, limit=1))
+        details = next((row for row in page.get("items", ()) if row["model"] == sha256), {})
+    rated = details if details.get("elo") is not None else await _leaderboard_row(client, sha256, config)
+    settings = details.get("settings", {})
+    params = {name: value for name, value in settings.items() if name.startswith(PARAMS_PREFIX)}
+    return {
+        "format": FORMAT,
+        "model": sha256,
+        "run": config,
+        "generation": generation,
+        "version": details.get("version"),
+        "params": {name.removeprefix(PARAMS_PREFIX): value for name, value in params.items()} or None,
+        "settings": {name: value for name, value in settings.items() if name not in params} or None,
+        "elo": _elo(rated),
+        "points": await _points(client, config, generation),
+        "downloaded_at": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+    }
+
+
+async def _origin(client: Client, sha256: str) -> tuple[str | None, int | None]:
+    """Return the run and the generation of a model that is given by its hash. A fork has only a copy, so it is last."""
+    runs = [run for run in await Models(client).all() if sha256 in (run["model"], *run.get("trained", ()))]
+    runs.sort(key=lambda run: (bool(run.get("forked_from")), sha256 not in run.get("trained", ())))
+    if runs:
+        run = await Models(client).get(runs[0]["config"])
+        best_generation = run.get("generation") if run["model"] == sha256 else None
+        return run["config"], run.get("generations", {}).get(sha256, best_generation)
+    rated = await _leaderboard_row(client, sha256, None)
+    if not rated:
+        return None, None
+    return ":".join(filter(None, (rated["config"], rated.get("experiment")))), rated.get("generation")
+
+
+async def _leaderboard_row(client: Client, sha256: str, config: str | None) -> Row:
+    """Return the model's rating that has the most games, or an empty row."""
+    variant = config and config.partition(":")[0]
+    rows: list[Row] = [row for row in await Ratings(client).all(variant) if row["model"] == sha256]
+    return max(rows, key=lambda row: row["games"], default={})
+
+
+def _elo(rated: Row) -> dict[str, Any] | None:
+    """Return a rating with its 95 % interval."""
+    if rated.get("elo") is None:
+        return None
+    return {
+        "value": rated["elo"],
+        "low": round(rated["elo"] - rated["error"], 1),
+        "high": round(rated["elo"] + rated["error"], 1),
+        "games": rated["games"],
+        "is_provisional": rated.get("is_provisional", False),
+    }
+
+
+async def _points(client: Client, config: str | None, generation: int | None) -> Row | None:
+    """Return the mean points with their interval, in a game for points. Several players also have an opponent."""
+    if config is None or generation is None:
+        return None
+    progress = await if_found(Ratings(client).progress(config))
+    for row in progress.get("points", ()):
+        if row["generation"] == generation:
+            return {**row["points"], "rounds": row["rounds"], "against": row.get("agent")}
+    return None
+
+
+def path_beside(model: Path) -> Path:
+    """Return where a model's info goes. It stays outside a model that is a directory, whose hash it would change."""
+    return model.with_name(model.name + SUFFIX)
+
+
+def is_ours(path: Path) -> bool:
+    """Return whether an earlier download has written this file."""
+    try:
+        if path.is_symlink() or not path.is_file() or path.stat().st_size > BYTES_MAX:
+            return False
+        content = json.loads(path.read_bytes())
+    except (OSError, ValueError, RecursionError):
+        return False
+    return isinstance(content, dict) and content.get("format") == FORMAT
+
+
+def write_info(path: Path, info: Row) -> None:
+    """Write a new file. Raises CommandFailed if the name is taken, and OSError."""
+    try:
+        with path.open("x", encoding="utf-8") as file:
+            file.write(json.dumps(info, indent=2) + "\n")
+    except FileExistsError:
+        raise CommandFailed(ExitCode.ERROR, f"{path} is another file; move it, or use another --to") from None
