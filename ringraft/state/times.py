@@ -7,6 +7,8 @@ from functools import lru_cache
 from typing import overload
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+UNKNOWN_BEFORE_MS = 86_400_000
+"""An earlier time was counted up from 0, such as that of files which were imported without a date."""
 
 
 @overload
@@ -19,6 +21,11 @@ def rfc3339(wall_ms: int | None) -> str | None:
     if wall_ms is None:
         return None
     return f"{_to_the_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+
+
+def known_time(wall_ms: int) -> int | None:
+    """Return a time whose record has 0 for "never" or "unknown", or None in that case."""
+    return wall_ms if wall_ms >= UNKNOWN_BEFORE_MS else None
 
 
 def wall_ms_of(text: str | None) -> int:

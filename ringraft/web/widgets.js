@@ -29,7 +29,9 @@ export const moreLink = (text, target) => h("a.more", { href: target }, text);
 export const command = (text) => h("code.command", text);
 
 export function timeAgo(time) {
-  return time ? h("time", { datetime: time, title: new Date(time).toString() }, ago(time)) : muted(NONE);
+  // A time on the first day of 1970 was counted up from 0, which stands for none.
+  if (!time || time.startsWith("1970-01-01")) return muted(NONE);
+  return h("time", { datetime: time, title: new Date(time).toString() }, ago(time));
 }
 
 export function heading(title, ...actions) {

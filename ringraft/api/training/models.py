@@ -17,6 +17,7 @@ from ringraft.responses.training import EarlierModel, Models, Promoted
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
+from ringraft.state.times import known_time
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR, default_size, games_of, newest_files
 from ringraft.state.view import rfc3339
@@ -115,7 +116,7 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
     lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
     # A variant's record also notes the games of its experiments, and none that were imported.
     if has_experiments or games_ms is None:
-        games_ms = dataset.next_wall_ms if dataset is not None and dataset.totals.items else None
+        games_ms = None if dataset is None else known_time(dataset.next_wall_ms)
     return {
         **cast(Models, branches_view(tables, record.class_key)),
         "config": record.class_key,

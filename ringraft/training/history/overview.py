@@ -10,6 +10,7 @@ from ringraft.responses.play import PlayStats
 from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, RunSummary, TrainedModel, Verdict
 from ringraft.state.records import ACTIVE, FAILED, CostRecord
 from ringraft.state.tables import Tables
+from ringraft.state.times import known_time
 from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
@@ -41,7 +42,7 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
     names = sorted(
         (name for name in times if name), key=lambda name: (name in hollow, name not in archived, -times[name], name)
     )
-    return [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]
+    return [{"config": name, "active_at": rfc3339(known_time(times[name]))} for name in names]
 
 
 def active_runs(tables: Tables, archived: Mapping[str, int]) -> list[str]:

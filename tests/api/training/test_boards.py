@@ -1,5 +1,7 @@
 """A game with boards through the routes: names, variants, forks to another board, and ``keep_settings`` of a fork."""
 
+from dataclasses import replace
+
 import pytest
 
 from ringraft.base.run_name import players_of
@@ -142,6 +144,18 @@ async def test_a_fork_to_another_board_has_the_model_and_none_of_the_games(api, 
     assert api.node.replica.machine.tables.datasets["discs.square8_3p"].totals[0] == 0
     mixed = {"board_type": "discs.square8_3p", "name": "b", "games_from": "discs.hex7_3p:a"}
     assert "cannot take its games" in await refusal(api.post("/loop/start", mixed))
+
+
+async def test_games_without_a_time_of_play_have_no_date(api, add):
+    await add(BOTH)
+    await train(api, "discs.hex7", "a")
+    tables = api.node.replica.machine.tables
+    generation = tables.generations["discs.hex7_2p:a", 1]
+    tables.generations["discs.hex7_2p:a", 1] = replace(generation, state=(bytes(32),), has_state=True)
+    await start(api, "discs.square8", name="warm", **{"from": "discs.hex7:a@1"})
+    assert tables.datasets["discs.square8_2p:warm"].totals.games == 4
+    assert (await ok(api.get("/models/discs.square8:warm")))["games_at"] is None
+    assert (await ok(api.get("/models/discs.hex7:a")))["games_at"] is not None
 
 
 async def test_a_fork_keeps_the_settings_of_the_generation_that_it_goes_on_from(api, add):
