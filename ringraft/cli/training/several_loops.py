@@ -195,7 +195,13 @@ async def show(client: Client, kind: Kind, selection: Selection, argument: RunNa
     columns: dict[str, Cell] = {"ID": "id", "STATE": "state", **kind.columns, "!STRONGER": _verdict_cell}
     table = Rows("", columns | {"ERROR~": plans.error_cell})
     problems = [f"{row['config']}: {plans.problem_line(problem)}" for row in rows for problem in row["problems"]]
-    render({"items": reports}, lambda _: table(rows), lambda _: problems and echo(*problems))
+
+    def print_all(_document: Report) -> None:
+        table(rows)
+        for line in problems:
+            echo(line)
+
+    render({"items": reports}, print_all)
 
 
 async def note_siblings(client: Client, action: Action, config: str | None) -> None:
