@@ -37,7 +37,7 @@ from ringraft.api.cluster.refused_joins import REFUSED_JOINS, RefusedJoins
 from ringraft.api.cluster.release_faults import ASK_DEADLINE_S, ASK_S, RELEASE_FAULTS, ReleaseFaults
 from ringraft.api.files import check as file_check
 from ringraft.api.files import routes as data
-from ringraft.api.files import sync
+from ringraft.api.files import sync, usage
 from ringraft.api.files.check import CHECK_DEADLINE_S, CHECK_POLL_S, FILE_CHECK, FileCheck
 from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
@@ -51,6 +51,7 @@ from ringraft.api.server.verbs import Submission
 from ringraft.api.training import (
     agent_names,
     datasets,
+    deletion,
     elo,
     experiments,
     game_records,
@@ -109,6 +110,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *generation_details.routes(),
         *game_records.routes(),
         *datasets.routes(),
+        *deletion.routes(),
         *games.routes(),
         *schedules.routes(submission),
         *priorities.routes(),
@@ -139,6 +141,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *data.routes(),
         *sync.routes(),
         *file_check.routes(),
+        *usage.routes(),
         *relay.routes(),
         *metrics.routes(),
         *search.routes(),
@@ -183,6 +186,9 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[ELO_SYNC] = EloSync(service)
     app[FILE_CHECK], app[older_games.COUNTS] = FileCheck(service), {}
     app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
+    app[usage.USAGE], app[deletion.INVENTORIES] = usage.Usage(usage.Counts()), usage.Counts()
+    app.on_cleanup.append(lambda app: app[usage.USAGE].counts.close())
+    app.on_cleanup.append(lambda app: app[deletion.INVENTORIES].close())
     app[release.PACKER] = release.Packer()
     app.on_cleanup.append(lambda app: app[release.PACKER].close())
     app[RELEASE_FAULTS] = ReleaseFaults(service, app[release.PACKER])

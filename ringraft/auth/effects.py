@@ -132,7 +132,7 @@ DROP_KEPT: Final = Effect(
 )  # fmt: skip
 DELETE: Final = Effect(
     "delete", Area.WAY_BACK, Role.ADMIN,
-    "delete a dataset, or reset the queue",
+    "delete a run, a game or a dataset, or reset the queue",
     undo="A backup",
 )  # fmt: skip
 

@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 VERSION_HEADER = "X-Ringraft-Command-Version"
 """The newest state that a client can read. It is a header because older voters refuse an unknown query parameter."""
+BACKUP_LOCK_PREFIX = "ringraft-backup-"
+"""A backup holds such a lock while it copies files, so that those of a run which is deleted meanwhile stay."""
 
 
 class Admin(Subject):

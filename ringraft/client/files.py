@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
-from ringraft.client.subject import Subject, given, if_found, part
+from ringraft.client.subject import Subject, given, if_found, part, since_release
 
 if TYPE_CHECKING:
     from ringraft.responses import files
+    from ringraft.responses.deletion import DataUsage
 
 PROBE_S: Final = 10.0
 FIRST_BYTE: Final = {"Range": "bytes=0-0"}
@@ -62,6 +63,13 @@ class Files(Subject):
     async def status(self) -> files.SyncStatus:
         """The state of replication, and each node's free space."""
         return await self._get("/sync/status")
+
+    async def usage(self) -> DataUsage:
+        """The space of each run's games, models, trainer's states and game records, counted now."""
+        answer: DataUsage = await since_release("0.7", self._get("/data/usage", recount=True))
+        while answer["is_counting"]:
+            answer = await self._get("/data/usage")
+        return answer
 
     async def plan(self, *, now: bool = False) -> files.SyncPlan:
         """What replication would copy or remove. With ``now`` it begins."""

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.client.subject import Subject, given, part
+from ringraft.client.subject import Subject, given, part, since_release
 
 if TYPE_CHECKING:
     from ringraft.responses import play, training
+    from ringraft.responses.deletion import RunsDeleted
     from ringraft.responses.generations import DetailedGenerations
 
 REGISTER_S: Final = 120.0
 """The least time for adding a game. The leader must first fetch and replicate its archive, which may be large."""
 
 
-class Games(Subject):
+class _Deleting(Subject):
+    async def _delete(self, body: dict[str, Any], key: str | None) -> RunsDeleted:
+        key = key or self.client.new_key()
+        while True:
+            answer: RunsDeleted = await since_release("0.7", self._write("/training/delete", body, key))
+            if answer["status"] != "counting":
+                return answer
+
+
+class Games(_Deleting):
     """The registered and the built-in games."""
 
     async def add(self, bundle: str, *, key: str | None = None) -> training.GameAdded:
@@ -41,6 +52,10 @@ class Games(Subject):
     async def remove(self, name: str, *, key: str | None = None) -> training.GameRemoved:
         """Its queued items still run, and its models are kept."""
         return await self._write(f"/games/{part(name)}/remove", {}, key)
+
+    async def delete(self, name: str, *, dry_run: bool = False, key: str | None = None) -> RunsDeleted:
+        """Delete a game with the runs, ratings and code of all its variants. The answer says what goes, and when."""
+        return await self._delete({"game": name, "dry_run": dry_run}, key)
 
 
 class Datasets(Subject):
@@ -88,7 +103,7 @@ class Datasets(Subject):
                 return done
 
 
-class Models(Subject):
+class Models(_Deleting):
     """The best model of each variant or experiment. A model is the SHA-256 of its file."""
 
     async def all(self) -> list[training.Models]:
@@ -135,3 +150,9 @@ class Models(Subject):
         """
         body = {"to": to, "keep_games": keep_games, "dry_run": dry_run, **({} if best is None else {"best": best})}
         return await self._write(f"/models/{part(config)}/rollback", body, key)
+
+    async def delete(
+        self, runs: Sequence[str], *, all_variants: bool = False, dry_run: bool = False, key: str | None = None
+    ) -> RunsDeleted:
+        """Delete whole runs, each given as ``GAME[:NAME]``. The answer says what goes, what stays, and when."""
+        return await self._delete({"runs": list(runs), "all_variants": all_variants, "dry_run": dry_run}, key)

@@ -262,10 +262,22 @@ class Store:
             chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
             return self.put(chunks, os.fstat(file.fileno()).st_size, source.name, FileName.of(source.name))
 
-    def put(self, chunks: Iterable[bytes], size_bytes: int, label: str, name: FileName | None = None) -> Stored:
-        """Store a new file of about ``size_bytes``. ``label`` names it in error messages. Raises StoreError."""
+    def put(
+        self,
+        chunks: Iterable[bytes],
+        size_bytes: int,
+        label: str,
+        name: FileName | None = None,
+        *,
+        frees_space: bool = False,
+    ) -> Stored:
+        """Store a new file of about ``size_bytes``. ``label`` names it in error messages. Raises StoreError.
+
+        A file that ``frees_space`` may use half of the reserved space, so that a full disk can be emptied.
+        """
         self.sweep(wall_s())
-        self.check_room(size_bytes, label)
+        if not frees_space or self.room_bytes() + self.free_bytes_min // 2 < size_bytes:
+            self.check_room(size_bytes, label)
         digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
         try:
             with temporary.open("xb", buffering=0) as target:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from ringraft.base.filenames import FileName
@@ -13,10 +14,12 @@ from ringraft.data.transfer import TransferFailed, Transfers
 FAULTS: Final = (StoreFault, TransferFailed, StoreError, OSError)
 
 
-async def write(transfers: Transfers, content: bytes, name: FileName, *, needs_other: bool) -> str:
+async def write(
+    transfers: Transfers, content: bytes, name: FileName, *, needs_other: bool, frees_space: bool = False
+) -> str:
     """Store ``content`` as durably as a user's upload, and return its SHA-256."""
     files = transfers.files
-    stored = await files.on_disk(files.store.put, [content], len(content), name.text)
+    stored = await files.on_disk(partial(files.store.put, frees_space=frees_space), [content], len(content), name.text)
     await transfers.replicate(stored.sha256, name, needs_other=needs_other)
     return stored.sha256
 

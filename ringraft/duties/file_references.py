@@ -19,10 +19,12 @@ from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
+from ringraft.state.training.deletions import kept_for_leagues
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.pages import items_of
 from ringraft.state.training.volumes import volumes_of
 from ringraft.training.controller.kept_states import with_kept_window
+from ringraft.training.history.loops import settings_of
 
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
@@ -264,35 +266,40 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
     for tally in list(tables.tallies.values()):
         yield _possible(_hex(tally.files))
     for campaign in list(tables.campaigns.values()):
-        yield _possible(_named_in(campaign.order.config))
+        yield _possible(named_in(campaign.order.config))
     for loop in list(tables.loops.values()):
         if loop.state not in (DONE, CANCELLED):
-            yield _possible(_named_in(loop.order.opening if loop.order is not None else loop.step_config))
+            yield _possible(named_in(loop.order.opening if loop.order is not None else loop.step_config))
             pool = tables.leagues.get(loop.loop_id)
             agents = (member.agent for member in pool.league.members) if pool is not None else ()
             yield Reference(MODEL, f"an opponent in the league of {loop.key}", _hashes(agents))
+            # The recorded league of a paused loop lacks the members that were named since.
+            yield _possible(_hashes(settings_of(loop).league or ()))
+    yield _possible(_hex(kept_for_leagues(tables)))
+    for deletion in list(tables.deletions.values()):
+        yield _possible(_hex(deletion.lists))
     for schedule in list(tables.schedules.values()):
-        yield _possible(_named_in(schedule.order.item.config))
+        yield _possible(named_in(schedule.order.item.config))
 
 
 def _of_item(item: Item) -> Iterator[Reference]:
     """An item's own references. It no longer needs its inputs once it has finished."""
     new, end, work_id = item.spec.new, item.end, item.spec.work_id
     code = () if new.game is None else (new.game[2].hex(),)
-    named = (*code, *_named_in(new.config))
+    named = (*code, *named_in(new.config))
     if named and end is None:
         yield Reference(INPUT, f"an input of item {work_id}", (*code, *_inputs(item)))
     if item.checkpoint is not None:
         files = _hex(item.checkpoint.kept_files)
         yield _possible(files) if end else Reference(CHECKPOINT, f"the checkpoint of item {work_id}", files)
     if item.partial_artifacts:
-        named += _named_in(item.partial_artifacts)
+        named += named_in(item.partial_artifacts)
     if item.progress:
-        named += _named_in(item.progress)
+        named += named_in(item.progress)
     if end is not None:
-        if artifacts := _named_in(end.artifacts):
+        if artifacts := named_in(end.artifacts):
             yield Reference(ARTIFACT, f"an artifact of item {work_id}", _stored(unpacked(end.artifacts)))
-        named += (*artifacts, *_named_in(end.result))
+        named += (*artifacts, *named_in(end.result))
     if named:
         yield _possible(named)
 
@@ -329,7 +336,7 @@ def _hex(files: Iterable[bytes]) -> list[str]:
     return [sha256.hex() for sha256 in files if sha256]
 
 
-def _named_in(packed: bytes | None) -> tuple[str, ...]:
+def named_in(packed: bytes | None) -> tuple[str, ...]:
     """Find SHA-256 hex strings in msgpack data, which stores strings verbatim."""
     if not packed or not (runs := NAMES.findall(packed)):
         return ()

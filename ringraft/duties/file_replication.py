@@ -10,6 +10,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.archive.store import ArchiveBusy
@@ -30,7 +31,7 @@ from ringraft.duties.file_references import referenced
 from ringraft.duties.game_ages import GameAges
 from ringraft.duties.gpu_throughput import speeds, vram_gb
 from ringraft.duties.missing_files import Missing
-from ringraft.duties.retention import Archive, Retention, retention
+from ringraft.duties.retention import Archive, Released, Retention, retention
 from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
@@ -86,6 +87,8 @@ class FileReplicator(Duty):
         self.last_s: float | None = None
         self.retention = Retention.longest(settings)
         """As of the last full scan for references."""
+        self.released: Sequence[Released] = ()
+        """The files of deleted runs, as ``deletions`` has last found them."""
         self.ages = GameAges()
         self.volume_fault: str | None = None
         """Why the sealer last failed."""
@@ -225,7 +228,9 @@ class FileReplicator(Duty):
         if after_seq < 0:
             try:
                 self.retention = Retention.longest(self._settings)  # Frees the tables before the next are made.
-                self.retention = await retention(tables, self._archive, self.ages, self._settings, found)
+                by_kind = await retention(tables, self._archive, self.ages, self._settings, found)
+                early = tuple((files.keys, files.retention_s(self._clock.wall_ms())) for files in self.released)
+                self.retention = replace(by_kind, released=early)
             except ArchiveBusy as fault:
                 log.info("no files are deleted: the archive cannot be read action=keeper_waits fault=%s", fault)
                 return None
@@ -240,6 +245,12 @@ class FileReplicator(Duty):
         """Whether a node or the store has a file to which nothing referred at the last collection."""
         is_there = self.catalog.holders(sha256) is not None or self._is_stored(sha256)
         return is_there and sha256 not in (self._in_use or ())
+
+    def size_of(self, sha256: str) -> int | None:
+        """Return the size of a file that a node has announced or the store has, or else None."""
+        if (announced := self.catalog.holders(sha256)) is not None:
+            return announced[0]
+        return None if self.objects is None else self.objects.size(sha256)
 
     def has_settled(self) -> bool:
         """Return True if every live node has announced all its files, except those that have stopped announcing."""

@@ -28,7 +28,7 @@ from ringraft.training.campaign_view import counted_games
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.agreement import warning
 from ringraft.training.ratings.elo import Rating
-from ringraft.training.ratings.results import MODEL
+from ringraft.training.ratings.results import MODEL, model_of
 from ringraft.training.ratings.statistics import Decision, Sprt
 
 log = logging.getLogger(__name__)
@@ -88,7 +88,11 @@ class Populator(Duty):
         found: dict[str, Rated] = {}
         for config in configs:
             try:
-                found[config] = await self._results.leaderboard(config), await self._results.first_seen(config)
+                ratings = await self._results.leaderboard(config)
+                if self._tables.deleted_runs:
+                    hidden = await self._results.hidden_models(self._tables, config)
+                    ratings = [rating for rating in ratings if model_of(rating.model)[0] not in hidden]
+                found[config] = ratings, await self._results.first_seen(config)
             except (ArchiveBusy, sqlite3.Error) as fault:
                 log.info("Elo ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
         return found

@@ -2,20 +2,21 @@
 
 A file's kind is not stored with it. The datasets list the files of games (``game_ages``), and the archive knows
 the models and the checkpoints. Any other file gets ``data.retention_s``. A file of several kinds gets the longest of
-their times.
+their times. The files of deleted runs go sooner (``deletions``).
 """
 
 from __future__ import annotations
 
 import math
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
-from ringraft.data.fingerprints import among, fingerprint
+from ringraft.data.fingerprints import among, fingerprint, position
+from ringraft.data.store import IDLE_S
 from ringraft.duties.game_ages import GameAges, Games
 from ringraft.settings.tree import DataSettings
 from ringraft.state.tables import Tables
@@ -26,9 +27,26 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+COPYING_S: Final = 300.0
+"""A deleted run's newest files may still be copied for this long. A later use is somebody else's."""
+
 
 class Archive(Protocol):
     async def read(self, query: Callable[[sqlite3.Connection], T]) -> T: ...
+
+
+class Released(NamedTuple):
+    """The files of one deletion that have no other owner."""
+
+    keys: Sequence[int]
+    """Their sorted fingerprints."""
+    deleted_wall_ms: int
+    stored_files: int
+    stored_bytes: int
+
+    def retention_s(self, now_wall_ms: int) -> float:
+        """Return the age from which such a file has not been used since the deletion."""
+        return max(IDLE_S, (now_wall_ms - self.deleted_wall_ms) / 1000 - COPYING_S)
 
 
 @dataclass(frozen=True)
@@ -41,6 +59,8 @@ class Retention:
     """The files that a retry of an archived item needs. No newer checkpoint has replaced them."""
     games_s: float = 0.0
     games: Games = field(default_factory=Games)
+    released: tuple[tuple[Sequence[int], float], ...] = ()
+    """The ``keys`` and the ``retention_s`` of each ``Released``."""
 
     @classmethod
     def longest(cls, settings: DataSettings) -> Retention:
@@ -49,6 +69,14 @@ class Retention:
 
     def of(self, sha256: str) -> float:
         """The seconds after which the file expires, if nothing refers to it."""
+        seconds = self._of_kind(sha256)
+        key = fingerprint(bytes.fromhex(sha256)) if self.released else 0
+        for table, released_s in self.released:
+            if position(table, key) is not None:
+                seconds = min(seconds, released_s)
+        return seconds
+
+    def _of_kind(self, sha256: str) -> float:
         if (is_within := self.games.is_within(sha256)) is None:
             return max(self.others.get(sha256, self.default_s), self._unknown_s)
         return max(self.games_s * is_within, self.others.get(sha256, 0.0))
@@ -61,6 +89,8 @@ class Retention:
         seconds[among(self.games.beyond, keys) | among(self._other_keys, keys)] = 0.0
         for table in self.games.within:
             seconds[among(table, keys)] = self.games_s
+        for table, _ in self.released:
+            seconds[among(table, keys)] = 0.0
         return seconds
 
     @property

@@ -49,6 +49,7 @@ from ringraft.state.training.decide import (
     choice,
     controller,
     dataset,
+    deletion,
     exclusion,
     factor,
     file,
@@ -72,6 +73,7 @@ _MODULES = (
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(agent_name, controller, league, protection, result_exclusion, pool, schedule, notice, traffic, volume),
+    deletion,
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -412,6 +412,7 @@ def check_indexes(tables: Tables) -> None:
         "steps",
         "follow_ups",
         "deciding_items",
+        "run_items",
         "restarted",
         "loop_leases",
         "copies",

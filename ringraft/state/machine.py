@@ -44,6 +44,7 @@ from ringraft.state.queue.scheduling.policy import SHARES_SINCE, account_of
 from ringraft.state.queue.storage.item_codec import join_one, pack_item, pack_spec
 from ringraft.state.records import ClassRecord, ConfiguredRecord, Item, LockRecord, NodeRecord, SubmitterRecord
 from ringraft.state.tables import MATCHED_KINDS, Tables, reindex
+from ringraft.state.training.decide import deletion
 from ringraft.state.waiting import explain
 
 log = logging.getLogger(__name__)
@@ -123,6 +124,8 @@ class StateMachine:
 
     def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
         try:  # As ``_guarded`` does, without a further call for each command.
+            if self._tables.deletions and (refusal := deletion.why_barred(self._tables, op)) is not None:
+                return refusal
             decision = decider(self._tables, op, at)
         except Exception as error:  # noqa: BLE001
             return self._fail(decider, error)

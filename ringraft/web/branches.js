@@ -9,7 +9,15 @@ import { card, facts, muted, table, timeAgo } from "./widgets.js";
 
 const ITEM_NOUNS = { selfplay: "self-play item", training: "training", evaluation: "match item", plan: "gate" };
 
-export const trainingLink = (config) => h("a", { href: href(["training", config]) }, gameName(config));
+const REMAINS = /:?~deleted-\d+$/;
+
+/** Whether this names what a deleted run has left for its forks, which has no page. */
+export const isDeleted = (config) => REMAINS.test(config);
+
+export const trainingLink = (config) =>
+  isDeleted(config)
+    ? `${gameName(config.replace(REMAINS, ""))} (deleted)`
+    : h("a", { href: href(["training", config]) }, gameName(config));
 const range = ({ first, last }) => (first === last ? `${first}` : `${first}–${last}`);
 const generationsIn = (ranges) =>
   `generation${ranges.length > 1 || ranges[0].first < ranges[0].last ? "s" : ""} ${ranges.map(range).join(", ")}`;

@@ -95,6 +95,7 @@ const SENTENCES = {
     "blue",
     (d) => [game(d.config), d.games_from ? [" trains on the games of ", game(d.games_from)] : " plays its own games"],
   ],
+  RUN_DELETED: ["amber", (d) => `${gameName(d.config)} was deleted${by(d)}`],
   FILE_PINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was pinned${by(d)}`],
   FILE_UNPINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was unpinned`],
   LOOP_STARTED: ["blue", (d) => [loop(d), " started to train ", game(d.name ? `${d.config}:${d.name}` : d.config)]],

@@ -145,8 +145,8 @@ def _reads_only_state(tables: Tables, key: str) -> bool:
 def _generation_name(tables: Tables, key: str, model: bytes) -> str:
     """The name of a model in another run of the variant, such as ``hex8_2p:a@40``."""
     variant = key.partition(SEPARATOR)[0]
-    for other in sorted(tables.ancestries.keys() - {key}):
-        if other.partition(SEPARATOR)[0] == variant and (number := generations.number_of(tables, other, model)):
+    for other in sorted(generations.runs_of(tables, variant)):
+        if other != key and (number := generations.number_of(tables, other, model)):
             return f"{other}@{number}"
     return "GAME[:NAME]@N"
 

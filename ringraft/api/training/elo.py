@@ -8,6 +8,7 @@ import hashlib
 import json
 import re
 import sqlite3
+from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import Final
 
@@ -30,10 +31,13 @@ from ringraft.games.description import Description
 from ringraft.responses.parts import Items, Json, Page
 from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorkers, RatedResult, Rating, ResultRecorded
 from ringraft.state.commands import Add, Record
+from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
+from ringraft.state.training.deletions import game_deleted_wall_ms, variant_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
+from ringraft.training.history.deleted import deletion_times
 from ringraft.training.history.leaderboard import rating_view, result_view, workers_view
 from ringraft.training.history.progress import origins
 from ringraft.training.history.result_table import digest_of
@@ -140,8 +144,15 @@ async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Ra
     if experiment:
         keys = {row["model"]: joined(variant, experiment) for row in rows if row["model"]}
     else:
-        trained = await call.node.archive.read(lambda connection: origins(connection, variant))
+        tables = call.node.replica.machine.tables
+        deleted = deletion_times(tables, variant)
+        trained = await call.node.archive.read(lambda connection: origins(connection, variant, deleted))
         keys = {model: trained[model] for row in rows if (model := row["model"]) and model in trained}
+        # The first model of a fork outlives the run that trained it.
+        runs = generations.runs_of(tables, variant) if deleted else []
+        for model in {row["model"] for row in rows if row["model"]} - keys.keys():
+            if (owner := generations.first_owner(tables, runs, bytes.fromhex(model))) is not None:
+                keys[model] = owner
     numbers = {key: (await line_of(call, key)).generations for key in dict.fromkeys(keys.values())}
     names = agent_names.of_agents(call.node.replica.machine.tables, variant, (row["agent"] for row in rows))
     for row in rows:
@@ -191,7 +202,8 @@ async def leaderboard(call: Call) -> Leaderboard:
                 ratings = await results.ratings(each)
                 if ratings.uneven_score is not None:
                     warnings.append(f"{each} has uneven matches. {uneven_text(ratings.uneven_score)}")
-                found = list(enumerate(ratings.rows, 1))
+                hidden = await results.hidden_models(call.node.replica.machine.tables, each)
+                found = list(enumerate((row for row in ratings.rows if model_of(row.model)[0] not in hidden), 1))
                 if experiment:
                     own = {None, *(await line_of(call, joined(each, experiment))).generations}
                     found = [(rank, one) for rank, one in found if model_of(one.model)[0] in own]
@@ -222,9 +234,9 @@ async def history(call: Call) -> Page[RatedResult]:
     query, (config, experiment) = call.query, _selected(call)
     await call.node.replica.wait_archived()
     models = (await line_of(call, joined(config, experiment))).generations if config and experiment else None
-    limit = query.get("limit", PAGE_DEFAULT)
+    limit, is_wanted = query.get("limit", PAGE_DEFAULT), await _listed_results(call, config, models)
     try:
-        found, cursor = await results_of(call).history(config, query.get("cursor"), limit, models)
+        found, cursor = await results_of(call).history(config, query.get("cursor"), limit, is_wanted)
     except BadCursor:
         raise _bad_cursor() from None
     tables = call.node.replica.machine.tables
@@ -239,6 +251,25 @@ async def history(call: Call) -> Page[RatedResult]:
             if item is not None and "author" in item:
                 row["author"] = item["author"]
     return {"items": rows, "next_cursor": cursor}
+
+
+async def _listed_results(
+    call: Call, config: str | None, run_models: Container[str] | None
+) -> Callable[[GameResult], bool] | None:
+    """Return the test for the results to list: those of a run's models, and none of deleted runs alone."""
+    tables = call.node.replica.machine.tables
+    with_deletions = {variant for variant in map(variant_of, tables.deleted_runs) if config in (None, variant)}
+    hidden = {variant: await results_of(call).hidden_models(tables, variant) for variant in with_deletions}
+
+    def is_wanted(result: GameResult) -> bool:
+        models = {model for agent in result.agents if (model := model_of(agent)[0]) is not None}
+        if run_models is not None and not any(model in run_models for model in models):
+            return False
+        if result.at_wall_ms <= game_deleted_wall_ms(tables, result.config):
+            return False
+        return not models or not models <= hidden.get(result.config, set())
+
+    return is_wanted if hidden or run_models is not None else None
 
 
 async def workers(call: Call) -> MatchWorkers:

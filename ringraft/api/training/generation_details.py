@@ -17,6 +17,7 @@ from ringraft.games.arguments import GENERATION
 from ringraft.responses.generations import DetailedGenerations, GenerationDetails, GenerationsCompared, RatedGeneration
 from ringraft.responses.ratings import Words
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.training.history.changes import changes_view, settings_at
 from ringraft.training.history.lines import UNTRAINED, Line
 from ringraft.training.history.play import read_stats
@@ -34,8 +35,9 @@ async def list_details(call: Call) -> DetailedGenerations:
     key = variants.used_key(tables, call.params["config"])
     page = await generations.list_generations(call)
     line = await line_of(call, key)
+    models = [row["model"] for row in page["items"]]
     trained = await call.node.archive.read(
-        partial(details_of, config=key, models=[row["model"] for row in page["items"]])
+        partial(details_of, config=key, models=models, deleted_wall_ms=deleted_wall_ms(tables, key))
     )
     numbers = [row["generation"] for row in page["items"]]
     stats = {row["generation"]: row for row in await read_stats(tables, key, numbers)}

@@ -55,7 +55,7 @@ async def models_of(tables: Tables, own: Selection) -> list[ModelsOfNode]:
             affected.setdefault(one.key, {})[one.number] = one
         if count % AT_ONCE == 0:
             await yield_to_others()
-    rows = (_row(tables, key, own, affected[key]) for key in sorted(affected))
+    rows = (_row(tables, key, own, affected[key]) for key in sorted(affected) if not generations.is_remains(key))
     return [row for row in rows if row is not None]
 
 

@@ -100,7 +100,8 @@ class Matches(plans.Plans):
         unstarted = self._unstarted(call)
         started = await call.node.archive.read(lambda connection: newest_matches(connection, variant, LISTED_MAX))
         firsts = {one["work_id"]: one for one in (*started, *unstarted) if is_match(one, variant)}
-        newest = sorted(firsts.values(), key=lambda one: one["created_at"], reverse=True)[:LISTED_MAX]
+        living = (first for first in firsts.values() if not self._is_deleted(call, first))
+        newest = sorted(living, key=lambda one: one["created_at"], reverse=True)[:LISTED_MAX]
         return [match_view(first, await self._report(call, first["work_id"], first)) for first in newest]
 
 

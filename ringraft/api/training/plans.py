@@ -53,6 +53,7 @@ from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
 from ringraft.training import catalog
+from ringraft.training.history.deleted import is_deleted_plan
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
 from ringraft.training.plan_item import WORK_TYPE, plan_item
 from ringraft.training.planners import cmaes, gauntlet, tournament
@@ -204,6 +205,8 @@ class Plans:
         if item is None or not self._is_own(item):
             item = await self._by_start_of_id(call, name)
             name = item["work_id"]
+        if self._is_deleted(call, item):
+            raise Problem("not_found", f"the {self._kind.name} {name} was deleted with its run")
         report = await self._report(call, name, item)
         return cast(Plan, report | self._agent_names(call, item, report))
 
@@ -244,7 +247,7 @@ class Plans:
             limit = min(call.query.get("limit", LIST_DEFAULT), LIST_MAX)
             started, following = await archive.plans(self._kind.name, cursor=cursor, limit=limit)
             firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
-            rows = [await self._row(call, item) for item in firsts.values()]
+            rows = [await self._row(call, item) for item in firsts.values() if not self._is_deleted(call, item)]
         except BadCursor:
             raise problem_from_faults(
                 [Fault("?cursor", "is not valid; use next_cursor from the previous page")]
@@ -259,6 +262,16 @@ class Plans:
 
     def _is_own(self, item: Step) -> bool:
         return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
+
+    def _is_deleted(self, call: Call, first: Step) -> bool:
+        tables = call.node.replica.machine.tables
+        if not tables.deleted_runs:
+            return False
+        try:
+            key = self._key(first["config"])
+        except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
+            return False  # A step that was added by hand.
+        return is_deleted_plan(tables, key, first)
 
     def _unstarted(self, call: Call) -> list[Step]:
         """The newest plans whose first step is still pending or leased, and therefore not in the archive."""

@@ -19,6 +19,7 @@ from ringraft.responses.ratings import ActiveConfig, Progress, RunSummaries
 from ringraft.responses.training import NamedModel
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.training.history import overview
 from ringraft.training.history.lines import MODELS_MAX, Line, read_lines, verdict_of
 from ringraft.training.history.play import read_stats
@@ -83,6 +84,7 @@ async def progress(call: Call) -> Progress:
         key = variants.key_to_read(node.replica.machine.tables, key)
     now_ms = node.clock.wall_ms()
     since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
+    since_ms = max(since_ms, deleted_wall_ms(node.replica.machine.tables, key) + 1)
     line = await line_of(call, key)
     played = await node.archive.read(lambda connection: games_by_minute(connection, key, since_ms))
     verdict = await asyncio.to_thread(verdict_of, line)

@@ -7,7 +7,7 @@ import logging
 import os
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import UTC, datetime
 from functools import wraps
 from pathlib import Path
@@ -137,10 +137,11 @@ async def create(
     with reported_errors(), ExitStack() as stack:
         copies = None if files_dir is None else stack.enter_context(FileCopies.for_writing(files_dir))
         unfinished = stack.enter_context(scratch_directory(file.parent)) / file.name
-        verified = await _fetch(target, unfinished, params)
-        wanted, files = await backup_files.Wanted.of(unfinished), None
-        if copies is not None:
-            files = await backup_files.download(target.client, wanted, copies)
+        async with backup_files.keeping_files(target.client) if copies is not None else nullcontext():
+            verified = await _fetch(target, unfinished, params)
+            wanted, files = await backup_files.Wanted.of(unfinished), None
+            if copies is not None:
+                files = await backup_files.download(target.client, wanted, copies)
         # An earlier backup is replaced only now, when the files of this one are there.
         unfinished.replace(file)
         _sync_directory(file.parent)

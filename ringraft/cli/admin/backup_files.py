@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
+import socket
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -13,8 +16,10 @@ from ringraft.cli.files.check import in_parallel
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
 from ringraft.cli.support.sizes import size
-from ringraft.client import ApiError, Client
+from ringraft.client import ApiError, Client, ClientError
+from ringraft.client.admin import BACKUP_LOCK_PREFIX
 from ringraft.client.errors import TransferError
+from ringraft.client.lock import Lock
 from ringraft.client.transfer import get_file
 from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, references
 from ringraft.rescue.file_copies import FileCopies
@@ -22,6 +27,9 @@ from ringraft.rescue.restore import machine_of
 from ringraft.state.tables import Tables
 
 REFERENCES_SHOWN: Final = 10
+LOCK_S: Final = 300.0
+"""The lock outlasts an election, and a backup that was killed soon stops holding files."""
+LOCK_WAIT_S: Final = 3.0
 KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
     "input": "inputs", "pin": "pinned files", "model": "models", "games": "games", "artifact": "artifacts",
@@ -69,6 +77,20 @@ class Wanted:
 
 def _row(one: Reference) -> dict[str, Any]:
     return {"kind": one.kind, "by": one.by, "count": len(one.files), "files": list(one.files)}
+
+
+@asynccontextmanager
+async def keeping_files(client: Client) -> AsyncIterator[None]:
+    """Keep the files of runs that are deleted meanwhile. A backup also works without this, as without a leader."""
+    lock = Lock(client, BACKUP_LOCK_PREFIX + secrets.token_hex(4), holder=socket.gethostname(), ttl_s=LOCK_S)
+    stack = AsyncExitStack()
+    with suppress(ClientError, TimeoutError):
+        await asyncio.wait_for(stack.enter_async_context(lock), LOCK_WAIT_S)
+    try:
+        yield
+    finally:
+        with suppress(ClientError, TimeoutError):
+            await asyncio.wait_for(stack.aclose(), LOCK_WAIT_S)
 
 
 async def download(client: Client, wanted: Wanted, copies: FileCopies) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import click
 
 from ringraft.cli.files import check, transfer
 from ringraft.cli.support.output import ago, echo, echo_err, format_duration, plural, print_ids
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
@@ -71,6 +72,21 @@ def _print_status(found: Answer) -> None:
             echo_err(store["fault"])
 
 
+def _print_usage(answer: Answer) -> None:
+    fields = ("games_bytes", "models_bytes", "states_bytes", "records_bytes", "bytes", "shared_bytes", "freed_bytes")
+    rows = [(row["run"], *(size(row[name]) for name in fields)) for row in answer["items"]]
+    headings = ("RUN", "GAMES#", "MODELS#", "STATES#", "RECORDS#", "TOTAL#", "SHARED#", "FREED IF DELETED#")
+    print_table(headings, rows, empty="there are no runs")
+    warn(answer["warnings"])
+    deleted = answer["deleted"]
+    if deleted["deleting"]:
+        echo_err(f"being deleted: {', '.join(deleted['deleting'])}")
+    if deleted["waiting_bytes"]:
+        echo_err(f"{size(deleted['waiting_bytes'])} of deleted runs had not been freed yet when the leader last looked")
+    if deleted["dollars"] is not None:
+        echo_err(f"the deleted runs had cost ${deleted['dollars']:,.2f}")
+
+
 SHA256 = click.argument("sha256")
 commands = Commands(Files, data)
 commands.read(
@@ -78,6 +94,14 @@ commands.read(
     Rows("items", {"SHA-256": "sha256", "SIZE#": lambda one: size(one["size_bytes"])}, "this node stores no files"),
     example="data list --addr 127.0.0.1:8771",
 )  # fmt: skip
+commands.read(
+    "usage",
+    Files.usage,
+    "Show the space that each run takes.\n\nThe sizes are of one copy of each file. SHARED is what another run or a "
+    "pin has too, so that 'ringraft delete' frees only the rest.",
+    _print_usage,
+    example="data usage",
+)
 commands.read("where", Files.where, "List the nodes that have a file.", _print_places, example='data where "$SHA256"',
               options=[SHA256], can_watch=False)  # fmt: skip
 commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sha256} is {status}",

@@ -220,7 +220,7 @@ async def delete(target: Target, run: RunName, yes: bool) -> None:
     """Forget the games and the trainer's states.
 
     Their files then expire, and no rollback brings them back. The models and ratings stay.
-    Cancel the dataset's loops and campaigns first.
+    Cancel the dataset's loops and campaigns first. "ringraft delete" deletes the whole run.
 
     \b
     Examples:

@@ -15,6 +15,7 @@ from ringraft.cli.support.output import ago, echo, echo_err, plural, render, tra
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
 from ringraft.cli.training.agents import short_agent
+from ringraft.cli.training.deletion import delete_game
 from ringraft.cli.training.game_diff import diff
 from ringraft.client import ApiError
 from ringraft.client.training import Games
@@ -175,6 +176,7 @@ commands = Commands(Games)
 COMMANDS: Final = (
     add,
     diff,
+    delete_game,
     commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
     commands.read("show", Games.get, "Show a game's players, boards, stages, agents and parameters.", _print_game,
                   example="game show nim", options=[NAME]),
@@ -184,5 +186,6 @@ COMMANDS: Final = (
                    "campaigns use it for every item that has not started. Requires the developer role.", _restored,
                    example="game restore nim 3", options=RESTORE),
     commands.write("remove", Games.remove, "Remove a registered game.\n\nIts queued items still run, and its models "
-                   "are kept.", "{name} removed", example="game remove nim", options=[NAME]),
+                   "are kept. 'game delete' deletes those too.", "{name} removed", example="game remove nim",
+                   options=[NAME]),
 )  # fmt: skip

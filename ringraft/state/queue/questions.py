@@ -76,6 +76,10 @@ class Questions(ABC):
     def may_outgrow(self, group: str, parent: str | None) -> bool:
         """Whether the follow-ups of ``parent`` may take this group beyond ``group_items_max``."""
 
+    @abstractmethod
+    def is_of_deleted_run(self, item: Item) -> bool:
+        """Whether the item's run was deleted, so that a retry would bring a part of it back."""
+
     # -- matching ----------------------------------------------------------------------------------------------
 
     @abstractmethod

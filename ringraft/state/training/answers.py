@@ -22,6 +22,7 @@ from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import cost, exclusion, health, play
 from ringraft.state.training.decide.dataset import has_lost_state
 from ringraft.state.training.decide.promotion import PLAN_TYPE
+from ringraft.state.training.deletions import is_of_deleted_run
 from ringraft.state.training.games import (
     game_name,
     game_of,
@@ -50,6 +51,7 @@ class Answers(TrainingTables):
     states_needed = states_needed
     state_holder = state_holder
     has_lost_state = has_lost_state
+    is_of_deleted_run = is_of_deleted_run
     charge_copies = cost.charge_copies
     time_beaten = timings.time_beaten
 

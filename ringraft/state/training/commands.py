@@ -573,3 +573,31 @@ class SetGamesFrom(Op):
 
     def weight(self) -> int:
         return GROUP_WEIGHT
+
+
+@command("delete_runs", since=11, is_keyed=True)
+class DeleteRuns(Op):
+    """Begin to delete runs, and cancel what their ended loops have left unfinished. Result: ``{number}``.
+
+    The fields are as in ``DeletionRecord``. A registered ``game`` is removed.
+    """
+
+    keys: tuple[str, ...]
+    game: str = ""
+    lists: tuple[bytes, ...] = ()
+    by: str = ""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
+@command("advance_deletion", since=11)
+class AdvanceDeletion(Op):
+    """Take the next step of a deletion. Result: ``{is_done}``."""
+
+    number: int
+    are_files_gone: bool = False
+    """If set, a deletion that is done is forgotten."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT

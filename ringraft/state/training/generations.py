@@ -19,6 +19,8 @@ GENERATIONS_SINCE = 8
 EXPERIMENTS_SHOWN = 8
 LINE_MAX = 10_000
 """The most ancestors of a model that are followed, which takes a few milliseconds."""
+REMAINS_MARK = "~deleted-"
+"""It is in the key under which a deleted run's generations stay for its forks. No run can have such a name."""
 
 Ranges = tuple[tuple[int, int], ...]
 """(first, last) of each range of generations, in rising order."""
@@ -48,8 +50,12 @@ def number_of(tables: TrainingTables, key: str, model: bytes) -> int:
     return next((one for one in numbers if not is_within(abandoned, one)), numbers[0] if numbers else 0)
 
 
+def is_remains(key: str) -> bool:
+    return REMAINS_MARK in key
+
+
 def runs_of(tables: TrainingTables, variant: str) -> list[str]:
-    return [key for key in tables.ancestries if key.partition(":")[0] == variant]
+    return [key for key in tables.ancestries if key.partition(":")[0] == variant and not is_remains(key)]
 
 
 def first_owner(tables: TrainingTables, keys: Iterable[str], model: bytes) -> str | None:
@@ -136,7 +142,8 @@ def choices(tables: TrainingTables, key: str) -> str:
     """Says which generations there are, for the error about one that is not there."""
     if known := numbers(tables, key):
         return f"its generations are {known[0]} to {known[-1]}"
-    named = sorted(one for one in tables.indexes.generations if one.startswith(f"{key}:"))[:EXPERIMENTS_SHOWN]
+    runs = (run for run in tables.indexes.generations if run.startswith(f"{key}:") and not is_remains(run))
+    named = sorted(runs)[:EXPERIMENTS_SHOWN]
     return "it has no models yet" + (f"; name a run that has some: {', '.join(named)}" if named else "")
 
 
@@ -145,6 +152,8 @@ def to_go_on_from(tables: TrainingTables, key: str, number: int) -> GenerationRe
     ancestry, found = ancestry_of(tables, key), generation(tables, key, number)
     if ancestry.awaits_recall:
         return Rejected("upgrading", f"the generations of {key} are being read from the archive: try again shortly")
+    if is_remains(key):
+        return Rejected("not_found", f"{key} was deleted: name a generation of another run")
     if found is None:
         return Rejected("not_found", f"{key} has no generation {number}: {choices(tables, key)}")
     if found.state or not found.has_state:

@@ -1089,6 +1089,43 @@ class AgentNamesRecord(Stored):
     names: tuple[AgentName, ...]
 
 
+@stored("deletion", key=lambda one: one.number, since=11)
+class DeletionRecord(Stored):
+    """A deletion of runs, from its start until their files have gone. ``training.deletions`` explains it."""
+
+    number: int
+    """The creation sequence number, like an item's ``seq``."""
+    keys: tuple[str, ...]
+    """The runs that still have records, in the order in which they go."""
+    game: str
+    """Set if these are all runs and variants of a game."""
+    lists: tuple[bytes, ...]
+    """SHA-256 of the files that list the runs' files."""
+    by: str
+    wall_ms: int
+    """When it began, and once it ``is_done``, when the last record went."""
+    is_done: bool = False
+
+
+@stored("deleted_run", key=lambda one: one.key, since=11)
+class DeletedRunRecord(Stored):
+    """What is remembered of all deleted runs that had one name."""
+
+    key: str
+    wall_ms: int
+    """The archive's rows up to this time are theirs."""
+    seq: int
+    """The items before this ``seq`` are theirs."""
+    cost: Cost = NO_COST
+    untrained_models: tuple[bytes, ...] = ()
+    """Their imported and promoted models. The archive knows those that they trained."""
+    first_models: tuple[bytes, ...] = ()
+    """The first model that each of them trained."""
+    loops: tuple[str, ...] = ()
+    game_wall_ms: int | None = None
+    """For a variant: when its whole game was last deleted."""
+
+
 class Offers(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
@@ -1130,6 +1167,8 @@ class TrainingTables(ScheduleTables, ClusterTables):
     loop_usage: dict[str, UsageRecord]
     costs: dict[str, CostRecord]
     meters: dict[str, MeterRecord]
+    deletions: dict[int, DeletionRecord]
+    deleted_runs: dict[str, DeletedRunRecord]
 
     def __init__(self, version: int) -> None:
         super().__init__(version)

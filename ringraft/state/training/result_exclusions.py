@@ -11,6 +11,7 @@ from dataclasses import astuple
 from typing import Final
 
 from ringraft.state.legacy import ids
+from ringraft.state.training.deletions import dropped_results
 from ringraft.state.training.records import CampaignRecord, ResultExclusion, ResultSelection, TrainingTables
 
 RESULT_EXCLUSIONS_SINCE: Final = 10
@@ -22,7 +23,7 @@ def rules_of(tables: TrainingTables, variant: str) -> tuple[ResultExclusion, ...
 
 
 def excluded_results(tables: TrainingTables, variant: str) -> tuple[ResultSelection, ...]:
-    return tuple(rule.selection for rule in rules_of(tables, variant))
+    return (*(rule.selection for rule in rules_of(tables, variant)), *dropped_results(tables, variant))
 
 
 def item_of_campaign(campaign: CampaignRecord) -> str:

@@ -16,7 +16,9 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, milestones
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.state.training.protection import check_of, fall_of
+from ringraft.training.history.deleted import deleted_models
 from ringraft.training.history.experiments import newest_loop
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.league import target_sentences
@@ -94,8 +96,16 @@ async def read_lines(
     Raises ArchiveBusy, TimeoutError.
     """
     limit = limit or MODELS_MAX
-    trained = [await archive.read(partial(trained_models, config=key, limit=limit)) for key in keys]
-    foreign = await archive.read(partial(models_of_experiments, variant=variant)) if variant in keys else set()
+    trained = [
+        await archive.read(
+            partial(trained_models, config=key, limit=limit, deleted_wall_ms=deleted_wall_ms(tables, key))
+        )
+        for key in keys
+    ]
+    foreign: set[str] = set()
+    if variant in keys:
+        foreign = await archive.read(partial(models_of_experiments, variant=variant))
+        foreign |= await deleted_models(archive, tables, variant)
     async with asyncio.timeout(RATINGS_WAIT_S):
         ratings, age_s = await results.recent_ratings(variant)
     configs = dict(tables.configs)
@@ -255,7 +265,7 @@ def _line(
     by_simulations: Mapping[int | None, dict[str, Rating]],
     now_ms: int,
 ) -> Line:
-    """``foreign`` are the models of all experiments."""
+    """``foreign`` are the models of all experiments, and of deleted runs."""
     (trained, older), experiment = models, key.partition(SEPARATOR)[2]
     best = record.model.hex() if record and record.model else None
     simulations, rated = _comparable(by_simulations, best, {row["model"] for row in trained})

@@ -15,6 +15,7 @@ from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
 from ringraft.training.history.comparison import HOUR_MS
+from ringraft.training.history.deleted import without_deleted
 from ringraft.training.history.experiments import keys_of, newest_loop
 from ringraft.training.history.lines import Line, mean_points
 from ringraft.training.history.milestones import milestone_scores
@@ -28,6 +29,7 @@ BAR_MINUTES = (1, 2, 5, 10, 15, 30, 60, 120, 240)
 
 def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveConfig]:
     """Those with models first, then the most recently active. ``archived`` is the result of ``last_activity``."""
+    archived = without_deleted(tables, archived)
     times = dict(archived)
     for key, record in tables.configs.items():
         times[key] = max(times.get(key, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)

@@ -30,7 +30,17 @@ CREATE TABLE IF NOT EXISTS played (
 CREATE TABLE IF NOT EXISTS trained (
     config TEXT, model TEXT, at_wall_ms INTEGER NOT NULL, details TEXT NOT NULL, PRIMARY KEY (config, model)
 );
+CREATE TABLE IF NOT EXISTS retrained (
+    config TEXT, model TEXT, at_wall_ms INTEGER NOT NULL, details TEXT NOT NULL, PRIMARY KEY (config, model)
+);
 """
+"""If several trainings under one name gave the same file, ``trained`` has the first and ``retrained`` the last."""
+_OF_RUN: Final = (
+    "(SELECT model, at_wall_ms, details FROM trained WHERE config = :config AND at_wall_ms > :deleted UNION ALL "
+    "SELECT model, last.at_wall_ms, last.details FROM retrained AS last JOIN trained AS first USING (config, model) "
+    "WHERE last.config = :config AND first.at_wall_ms <= :deleted AND last.at_wall_ms > :deleted)"
+)
+"""The models of the run ``config``. Those up to the time ``deleted`` are of a deleted run with that name."""
 LOSSES_MAX: Final = 8
 NAME_CHARS_MAX: Final = 255
 
@@ -83,11 +93,15 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
     origin = origin_of(item.spec)
     if item.spec.new.span is not None and origin is not None and origin.generation:
         details["generation"] = origin.generation
-    connection.execute(
-        "INSERT INTO trained VALUES (?, ?, ?, ?) ON CONFLICT (config, model) DO UPDATE SET "
-        "at_wall_ms = excluded.at_wall_ms, details = excluded.details WHERE excluded.at_wall_ms < trained.at_wall_ms",
-        (key_of(item.spec.new), model.hex(), item.end.wall_ms, json.dumps(details)),
-    )
+    name, training = (key_of(item.spec.new), model.hex()), (item.end.wall_ms, json.dumps(details))
+    upsert = (
+        "INSERT INTO {0} VALUES (?, ?, ?, ?) ON CONFLICT (config, model) DO UPDATE SET "
+        "at_wall_ms = excluded.at_wall_ms, details = excluded.details WHERE excluded.at_wall_ms {1} {0}.at_wall_ms"
+    ).format
+    sql = "SELECT at_wall_ms, details FROM trained WHERE config = ? AND model = ?"
+    if (other := connection.execute(sql, name).fetchone()) is not None and other[0] != training[0]:
+        connection.execute(upsert("retrained", ">"), (*name, *max(other, training)))
+    connection.execute(upsert("trained", "<"), (*name, *training))
 
 
 def _is_loss(name: object, value: Any) -> bool:
@@ -95,12 +109,15 @@ def _is_loss(name: object, value: Any) -> bool:
     return is_named and type(value) in (int, float) and math.isfinite(value)
 
 
-def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> tuple[list[dict[str, Any]], list[str]]:
+def trained_models(
+    connection: sqlite3.Connection, config: str, limit: int, deleted_wall_ms: int = -1
+) -> tuple[list[dict[str, Any]], list[str]]:
     """The newest ``limit`` models of a variant, and the hashes of the older ones. Both are oldest first."""
-    sql = "SELECT model FROM trained WHERE config = ? ORDER BY at_wall_ms DESC, model DESC LIMIT -1 OFFSET ?"
-    older = [model for (model,) in connection.execute(sql, (config, limit))][::-1]
-    sql = "SELECT model, at_wall_ms, details FROM trained WHERE config = ? ORDER BY at_wall_ms, model LIMIT ? OFFSET ?"
-    rows = connection.execute(sql, (config, limit, len(older)))
+    values = {"config": config, "deleted": deleted_wall_ms, "limit": limit}
+    sql = f"SELECT model FROM {_OF_RUN} ORDER BY at_wall_ms DESC, model DESC LIMIT -1 OFFSET :limit"
+    older = [model for (model,) in connection.execute(sql, values)][::-1]
+    sql = f"SELECT model, at_wall_ms, details FROM {_OF_RUN} ORDER BY at_wall_ms, model LIMIT :limit OFFSET :older"
+    rows = connection.execute(sql, values | {"older": len(older)})
     return [{"model": model, "at_wall_ms": at_ms, **_read(details)} for model, at_ms, details in rows], older
 
 
@@ -109,10 +126,14 @@ def _read(details: str) -> dict[str, Any]:
     return {"train_stats": {}, **json.loads(details)}
 
 
-def details_of(connection: sqlite3.Connection, config: str, models: Sequence[str]) -> dict[str, dict[str, Any]]:
-    """The details of those ``models`` that a run has trained. Older versions of SQLite take at most 998."""
-    sql = f"SELECT model, details FROM trained WHERE config = ? AND model IN ({', '.join('?' * len(models))})"
-    return {model: _read(details) for model, details in connection.execute(sql, (config, *models))}
+def details_of(
+    connection: sqlite3.Connection, config: str, models: Sequence[str], deleted_wall_ms: int = -1
+) -> dict[str, dict[str, Any]]:
+    """The details of those ``models`` that a run has trained. Older versions of SQLite take at most 997."""
+    named = {f"model{number}": model for number, model in enumerate(models)}
+    sql = f"SELECT model, details FROM {_OF_RUN} WHERE model IN ({', '.join(f':{name}' for name in named)})"
+    values = {"config": config, "deleted": deleted_wall_ms, **named}
+    return {model: _read(details) for model, details in connection.execute(sql, values)}
 
 
 def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:
@@ -121,10 +142,14 @@ def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[s
     return {model for (model,) in connection.execute(sql, (variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))}
 
 
-def origins(connection: sqlite3.Connection, variant: str) -> dict[str, str]:
-    """For each model of a variant, the key of the variant or the experiment that trained it first."""
-    sql = "SELECT model, config FROM trained WHERE config = ? OR (config > ? AND config < ?) ORDER BY at_wall_ms DESC"
-    return dict(connection.execute(sql, (variant, variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1))).fetchall())
+def origins(connection: sqlite3.Connection, variant: str, deleted_wall_ms: Mapping[str, int]) -> dict[str, str]:
+    """For each model of a variant, the key of the run that trained it first, apart from the deleted runs."""
+    sql = (
+        "SELECT model, config, at_wall_ms FROM (SELECT * FROM trained UNION ALL SELECT * FROM retrained) "
+        "WHERE config = ? OR (config > ? AND config < ?) ORDER BY at_wall_ms DESC"
+    )
+    rows = connection.execute(sql, (variant, variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))
+    return {model: key for model, key, at_ms in rows if at_ms > deleted_wall_ms.get(key, -1)}
 
 
 def newest_matches(connection: sqlite3.Connection, variant: str, limit: int) -> list[WorkItem]:
@@ -143,6 +168,7 @@ def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
     """For each variant, the time of its newest model or rated game."""
     sql = (
         "SELECT config, MAX(at) FROM (SELECT config, at_wall_ms AS at FROM trained UNION ALL "
+        "SELECT config, at_wall_ms FROM retrained UNION ALL "
         "SELECT config, (SELECT MAX(at_wall_ms) FROM game_result WHERE variant = own.id) FROM game_variant AS own"
         ") WHERE at IS NOT NULL GROUP BY config"
     )

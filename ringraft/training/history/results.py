@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from ringraft.archive.store import Archive
 from ringraft.config import use_one_blas_thread
 from ringraft.state.records import ResultSelection
+from ringraft.state.tables import Tables
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
+from ringraft.training.history.deleted import hidden_models
 from ringraft.training.history.workers import RecentResults
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
-from ringraft.training.ratings.results import GameResult, model_of
+from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.sums import ResultSums
 
 if TYPE_CHECKING:
@@ -128,21 +130,25 @@ class Results:
         return await self._archive.read(partial(result_table.recorded_agents, config=config))
 
     async def history(
-        self, config: str | None, cursor: str | None, limit: int, models: Container[str | None] | None = None
+        self, config: str | None, cursor: str | None, limit: int, is_wanted: Callable[[GameResult], bool] | None = None
     ) -> tuple[list[GameResult], str | None]:
         """Results, the newest first, and the cursor of the next page. Raises ArchiveBusy, BadCursor.
 
-        With ``models``, only their results are returned, so a page may be short although more follow.
+        With ``is_wanted``, a page may be short although more follow.
         """
-        count = limit if models is None else max(limit, ROWS_SEARCHED)
+        count = limit if is_wanted is None else max(limit, ROWS_SEARCHED)
         rows = await self._archive.read(lambda connection: result_table.newest(connection, config, cursor, count + 1))
         page: list[GameResult] = []
         for number, result in enumerate(rows, 1):
-            if models is None or any(model_of(agent)[0] in models for agent in result.agents):
+            if is_wanted is None or is_wanted(result):
                 page.append(result)
             if number < len(rows) and (len(page) == limit or number == count):
                 return page, f"{result.at_wall_ms}~{result.key}"
         return page, None
+
+    async def hidden_models(self, tables: Tables, config: str) -> set[str]:
+        """Return the models of a variant that only deleted runs have had. Raises ArchiveBusy."""
+        return await hidden_models(self._archive, tables, config)
 
     async def configs(self) -> list[str]:
         """The variants (such as ``hex8_2p``) that have rated game results. Raises ArchiveBusy."""

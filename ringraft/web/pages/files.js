@@ -1,7 +1,8 @@
 // Files: the replication of games, models and artifacts.
 
-import { get } from "../api.js";
+import { get, optional } from "../api.js";
 import { fileProblemText } from "../attention.js";
+import { trainingLink } from "../branches.js";
 import { h } from "../dom.js";
 import { ago, bytes, count, duration, shortHash } from "../format.js";
 import { clusterTabs } from "../tabs.js";
@@ -25,7 +26,10 @@ const FAULTS_SHOWN = 10;
 
 export const title = () => "Files";
 
-export const load = () => get("sync/status");
+export async function load() {
+  const [status, usage] = await Promise.all([get("sync/status"), optional(get("data/usage", { timeout_s: 2 }))]);
+  return { ...status, usage };
+}
 
 export function view(status, { params }) {
   const nodes = status.nodes.toSorted(
@@ -69,6 +73,7 @@ export function view(status, { params }) {
         ["Cannot be copied now", count(status.waiting), status.waiting > 0 && "Add a node, or free disk space"],
       ),
     ),
+    status.usage && spaceByRun(status.usage),
     h(
       "div.grid.two-one",
       card(
@@ -93,6 +98,36 @@ export function view(status, { params }) {
       card("Files by number of copies", { id: "copies" }, copies(status)),
     ),
   ];
+}
+
+function spaceByRun({ items, counted_at: countedAt, deleted, warnings }) {
+  if (countedAt && items.length === 0 && !deleted.waiting_bytes) return null;
+  const notes = [
+    countedAt ? `One copy of each file, counted ${ago(countedAt)}` : "Being counted",
+    items.length > PAGE_SIZE && `the largest ${PAGE_SIZE} of ${count(items.length)} runs`,
+    deleted.waiting_bytes > 0 && `${bytes(deleted.waiting_bytes)} of deleted runs are not freed yet`,
+    deleted.deleting.length > 0 && `being deleted: ${deleted.deleting.join(", ")}`,
+    ...warnings,
+  ];
+  return card(
+    "Space by run",
+    { id: "space", flush: true, aside: h("small", notes.filter(Boolean).join("; ")) },
+    table(
+      "Space by run",
+      [
+        ["Run", (row) => trainingLink(row.run)],
+        ["Games", (row) => bytes(row.games_bytes), "number wide"],
+        ["Models", (row) => bytes(row.models_bytes), "number wide"],
+        ["States", (row) => bytes(row.states_bytes), "number wide"],
+        ["Records", (row) => bytes(row.records_bytes), "number wide"],
+        ["Total", (row) => bytes(row.bytes), "number"],
+        ["Shared", (row) => bytes(row.shared_bytes), "number wide"],
+        ["Freed if deleted", (row) => bytes(row.freed_bytes), "number"],
+      ],
+      items.slice(0, PAGE_SIZE),
+      (row) => row.run,
+    ),
+  );
 }
 
 function copies({ by_copies: byCopies, copies: wanted, files }) {

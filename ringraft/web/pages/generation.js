@@ -3,7 +3,7 @@
 
 import { href, setParams } from "../address.js";
 import { get, optional } from "../api.js";
-import { trainingLink } from "../branches.js";
+import { isDeleted, trainingLink } from "../branches.js";
 import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
@@ -173,12 +173,16 @@ function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, 
 /** @param {Details} details */
 function originCard(details) {
   const { parent_config: run, parent_generation: parent } = details;
+  const parentLink = () =>
+    isDeleted(run)
+      ? `Generation ${parent} of ${trainingLink(run)}`
+      : h("a", { href: generationHref(run, parent) }, `Generation ${parent} of ${gameName(run)}`);
   return card(
     "Origin",
     { id: "origin" },
     facts(
       ["Model", h("code", { title: details.model }, shortHash(details.model))],
-      ["Parent", run && h("a", { href: generationHref(run, parent) }, `Generation ${parent} of ${gameName(run)}`)],
+      ["Parent", run && parentLink()],
       ["Training", details.work_id ? itemLink(details.work_id) : "Elsewhere"],
       ["Created", timeAgo(details.created_at)],
       ["Window", details.window && plural(details.window.games, "game")],

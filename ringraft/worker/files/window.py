@@ -45,6 +45,8 @@ UNUSED_S: Final = 7 * 86_400.0
 """The copy of a dataset is deleted after this long without a training."""
 FOLLOWED_S: Final = 6 * 3600.0
 """For this long after a training, the dataset's new games are fetched as they appear, unless another worker trains."""
+DELETED_LOOK_S: Final = 300.0
+"""How often a worker that has copies asks whether their datasets still exist."""
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
@@ -82,6 +84,8 @@ class Windows:
         """Like ``_running``: by dataset, the time of each window's oldest file."""
         self._followed: dict[str, tuple[int, int, float, str]] = {}
         """By dataset: the position of the first unfetched item, its ``born``, until when to go on, and for what."""
+        self._born: dict[str, int] = {}
+        """By dataset: the ``born`` of its last window, which tells it from a deleted one of the same name."""
         self._evicting = threading.Lock()
 
     @property
@@ -104,6 +108,9 @@ class Windows:
         until.callback(self._running[key].remove, files[0][1])
         directory = self._staging.root / DIRECTORY / key
         async with self._locks[key]:
+            if self._born.get(key) != dataset["window"]["born"]:
+                self._recent[key].clear()
+            self._born[key] = dataset["window"]["born"]
             self._recent[key].append(files[0][1])
             in_use = {name for name, starts in self._running.items() if starts}
             oldest_ms = min(*self._running[key], *self._recent[key])
@@ -130,11 +137,31 @@ class Windows:
 
     async def prefetch(self, every_s: float) -> None:
         """Fetch the new games of the datasets that this worker trains on, until cancelled."""
+        look_s = time.monotonic() + DELETED_LOOK_S
         while True:
             await asyncio.sleep(every_s)
+            if time.monotonic() >= look_s:
+                look_s = time.monotonic() + DELETED_LOOK_S
+                with contextlib.suppress(ClientError, OSError):
+                    await self.drop_deleted()
             for key in list(self._followed):
                 with contextlib.suppress(ClientError, OSError):  # The training that needs the files reports the error.
                     await self._fetch_new(key)
+
+    async def drop_deleted(self) -> None:
+        """Delete the copies of the datasets that the cluster no longer has. Raises ClientError, OSError."""
+        root = self._staging.root / DIRECTORY
+        if not (copied := await in_thread(os.listdir, root)):
+            return
+        listed = await self._cluster.get("/datasets", params={"consistency": "linearizable"})
+        for key in set(copied).difference(row["dataset"] for row in listed["items"]):
+            async with self._locks[key]:
+                if not self._running[key]:
+                    await in_thread(self._remove_dataset, root / key)
+
+    def _remove_dataset(self, directory: Path) -> None:
+        with self._evicting:
+            _remove_all(self._staging.files.store, directory)
 
     async def _fetch_new(self, key: str) -> None:
         first, born, until_s, loop_id = known = self._followed[key]
@@ -249,6 +276,12 @@ def _remove(store: Store, entry: Path) -> None:
     remove_tree(entry)
 
 
+def _remove_all(store: Store, directory: Path) -> None:
+    for entry in directory.iterdir():
+        _remove(store, entry)
+    remove_tree(directory)
+
+
 def _prune(store: Store, directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> dict[str, str]:
     """Delete the dataset's copies from before ``oldest_ms``, unfinished copies, and datasets that are out of use.
 
@@ -270,9 +303,7 @@ def _prune(store: Store, directory: Path, oldest_ms: int, in_use: set[str], user
     for other in directory.parent.iterdir():
         with contextlib.suppress(FileNotFoundError):
             if other.name not in in_use and wall_s() - other.stat().st_mtime > UNUSED_S:
-                for entry in other.iterdir():
-                    _remove(store, entry)
-                remove_tree(other)
+                _remove_all(store, other)
     return sizes
 
 

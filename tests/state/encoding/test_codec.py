@@ -266,7 +266,11 @@ EVERY_OP_SINCE_10 = (
     ops.IncludeResults("nim_2p", ResultSelection(node="w7"), "ada"),
 )
 """The commands that version 10 introduced or gave a new field."""
-EVERY_OP_SINCE_11 = (ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", needs_release=7),)
+EVERY_OP_SINCE_11 = (
+    ops.AddGame("discs", bytes(32), ("random",), (), b"\x80", needs_release=7),
+    ops.DeleteRuns(("nim_2p", "nim_2p:a"), "nim", (bytes(32),), "ada"),
+    ops.AdvanceDeletion(8192, are_files_gone=True),
+)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -592,8 +596,10 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     loop = machine.tables.loops["loop-1"]
     pool = Command(ops.SetLeague("loop-1", revision_of(machine.tables, loop.key, loop), LEAGUE))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (pool,)))
-    play_with_a_copy(machine)
     tables = machine.tables
+    for make in (lambda: ops.DeleteRuns(("gone_2p",)), lambda: ops.AdvanceDeletion(*tables.deletions)):
+        machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
+    play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.by_kind.values()), "the log does not create every record type"

@@ -252,10 +252,14 @@ def test_after_a_takeover_the_loop_plays_on_top_of_the_games_so_far(run):
 def test_a_replica_that_is_often_restored_agrees_on_branches(run, seed):
     rng, queue = random.Random(seed), run.queue
     twin = StateMachine.restore(queue.machine.snapshot(), strict=True)
-    for step in range(1, 201):
+    unseen = {"MODEL_FORKED", "GAMES_FROM_CHANGED", "GAME_RESTORED", "RUN_DELETED"}
+    for step in range(1, 1001):
         outcome = queue.do(history_command(rng, run.tables), rng.choice([0, 100]))
         assert twin.apply(queue.index, queue.entries[-1]).outcomes == (outcome,)
         if step % 20 == 0:
             twin = StateMachine.restore(twin.snapshot(), strict=True)
             assert twin.digest() == queue.machine.digest()
-    assert {"MODEL_FORKED", "GAMES_FROM_CHANGED", "GAME_RESTORED"} <= {name for name, _ in queue.events}
+            unseen -= {name for name, _ in queue.events}
+            if step >= 200 and not unseen:
+                break
+    assert not unseen

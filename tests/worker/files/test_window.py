@@ -189,3 +189,17 @@ def test_stable_names_differ_within_an_archive_and_fit_the_file_system(tmp_path)
     ends = ["0/games.db", "1/games.db", "é" * 126 + ".db"]
     names = list(window.link_names([tmp_path / f"70-{'a' * 64}-9" / end for end in ends], are_stable=True))
     assert names == [f"games-{'a' * 16}-0.db", f"games-{'a' * 16}-1.db", f"{'é' * 117}-{'a' * 16}.db"]
+
+
+async def test_the_copies_of_a_deleted_dataset_go_unless_a_training_reads_them(trainer, monkeypatch):
+    async def list_no_datasets(path, params):
+        return {"items": []}
+
+    trainer.play(b"games")
+    with contextlib.ExitStack() as running:
+        [path] = await trainer.stage(0, 1, running)
+        monkeypatch.setattr(trainer, "get", list_no_datasets)
+        await trainer.windows.drop_deleted()
+        assert path.exists()
+    await trainer.windows.drop_deleted()
+    assert not path.exists()

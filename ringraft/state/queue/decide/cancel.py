@@ -67,6 +67,9 @@ def retry(tables: QueueTables, op: ops.Retry, at: EntryContext) -> Decision | Re
         message = f"{op.work_id} is {chosen[0].state.value}; only a FAILED or CANCELLED item can be retried"
         return Rejected("wrong_state", message, members={"state": chosen[0].state.value})
     back = {item.spec.id: with_retries(item, None) for item in chosen if item.state in BROKEN}
+    for item in back.values():
+        if item.spec.new.class_key and tables.is_of_deleted_run(item):
+            return Rejected("conflict", f"the run of {item.spec.work_id} was deleted: add a new item instead")
     fault = _check_unique_keys(tables, back) or _check_room(tables, back)
     if fault is not None:
         return fault

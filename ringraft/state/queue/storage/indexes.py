@@ -144,6 +144,8 @@ class Indexes:
         """loop id -> ids of its live items."""
         self.deciding_items: dict[tuple[str, str], dict[str, None]] = {}
         """(variant, experiment) -> ids of its live trainings and steps of plans."""
+        self.run_items: dict[tuple[str, str], dict[str, None]] = {}
+        """(variant, experiment) -> ids of all its live items."""
         self.follow_ups: dict[str, dict[str, int]] = {}
         """lower-case node id -> the ``seq`` of each live item that it added, by id."""
         self.restarted: dict[str, None] = {}
@@ -190,6 +192,7 @@ class Indexes:
         yield from (self.unique, self.groups, self.dependents, self.leases, self.model_generations)
         yield from self.campaign_items.values()
         yield from self.follow_ups.values()
+        yield from self.run_items.values()
 
     # -- items -------------------------------------------------------------------------------------------------
 
@@ -319,6 +322,8 @@ class Indexes:
                 self.loop_items.setdefault(loop_id, {})[spec.id] = None
             if spec.new.work_type == "plan":
                 self.steps.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
+        if spec.new.class_key:
+            self.run_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
             self.deciding_items.setdefault((spec.new.class_key, spec.new.experiment), {})[spec.id] = None
         if spec.retries is not None and spec.retries.restarts >= RESTARTS_WARNED:
@@ -365,6 +370,10 @@ class Indexes:
                 del self.steps[run][spec.id]
                 if not self.steps[run]:
                     del self.steps[run]
+        if spec.new.class_key:
+            del self.run_items[run := (spec.new.class_key, spec.new.experiment)][spec.id]
+            if not self.run_items[run]:
+                del self.run_items[run]
         if spec.new.class_key and spec.new.work_type in DECIDING_TYPES:
             del self.deciding_items[key := (spec.new.class_key, spec.new.experiment)][spec.id]
             if not self.deciding_items[key]:

@@ -91,7 +91,7 @@ def cost_of_run(tables: TrainingTables, key: str) -> Cost:
     """What a variant or an experiment has cost so far, with its running items."""
     total = tables.costs[key].cost if key in tables.costs else NO_COST
     for _, due in _uncharged(tables, key):
-        total = _plus(total, due)
+        total = plus(total, due)
     return total
 
 
@@ -100,7 +100,7 @@ def cost_of_loop(tables: TrainingTables, loop: LoopRecord) -> Cost:
     total = tables.loop_usage[loop.loop_id].cost
     for loop_id, due in _uncharged(tables, loop.key):
         if loop_id == loop.loop_id:
-            total = _plus(total, due)
+            total = plus(total, due)
     return total
 
 
@@ -114,7 +114,7 @@ def _uncharged(tables: TrainingTables, key: str) -> Iterator[tuple[str, Cost]]:
                 yield loop_id, due
 
 
-def _plus(cost: Cost, more: Cost) -> Cost:
+def plus(cost: Cost, more: Cost) -> Cost:
     return Cost(
         min(TOTAL_MAX, cost.billionths + more.billionths),
         min(TOTAL_MAX, cost.priced_ms + more.priced_ms),
@@ -203,7 +203,7 @@ class _Books:
             for (key, loop_id), due in _charges(meter.holdings, meter.price, self._now_ms - meter.charged_log_ms):
                 for kind, name in (("cost", key), ("usage", loop_id)):
                     if (known := self._get(kind, name)) is not None:
-                        self._records[kind, name] = replace(known, cost=_plus(known.cost, due))
+                        self._records[kind, name] = replace(known, cost=plus(known.cost, due))
             meter = self._records["meter", node_id] = MeterRecord(node_id, self._now_ms, meter.price, meter.holdings)
         return meter
 

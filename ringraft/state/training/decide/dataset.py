@@ -32,6 +32,7 @@ from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
 from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
 from ringraft.state.training.decide.volume import with_closed
+from ringraft.state.training.deletions import DELETIONS_SINCE
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
@@ -331,6 +332,8 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
         return Decision(Done({"status": "deleting", "dataset": op.key}), records=records)
     records |= without_states(tables, op.key)
     records["dataset", op.key] = None
+    if tables.version >= DELETIONS_SINCE and op.key in tables.lineages:
+        records["lineage", op.key] = replace(tables.lineages[op.key], files=())  # They are of its last window.
     if op.key in tables.exclusions:
         records["exclusions", op.key] = None
     return Decision(Done({"status": "deleted", "dataset": op.key}), records=records)

@@ -6,12 +6,13 @@ may refuse it. If it does not, the action notes in the ledger what the manual sa
 
 import math
 from dataclasses import replace
+from itertools import count
 
 from hypothesis import strategies as st
 
 from tests.api.training.stateful import choices
 from tests.api.training.stateful.choices import Game, mostly
-from tests.api.training.stateful.cluster import Refused
+from tests.api.training.stateful.cluster import Refused, require
 from tests.api.training.stateful.fleet import FAULTS, WORKERS, hash_of
 from tests.api.training.stateful.ledger import UNKNOWN, Loop
 
@@ -52,6 +53,7 @@ class User:
     def __init__(self, cluster, ledger, fleet):
         self._cluster, self._ledger, self._fleet = cluster, ledger, fleet
         self._game = None
+        self._campaign_numbers = count()
         self.campaigns = {}
         """The run and the work type of each."""
 
@@ -204,6 +206,33 @@ class User:
             model = (await self._generation(run, generation))["model"]
         await self._cluster.post("/models", {"config": run.key, "model": model})
 
+    @action(run=INDEX, stops_it=mostly(True, False), starts_anew=st.booleans(), settings=SETTINGS)
+    async def delete_run(self, run, stops_it, starts_anew, settings):
+        run = self._run(run)
+        loops = [loop for loop in self._ledger.loops.values() if loop.run is run]
+        for loop in loops if stops_it else ():
+            if (await self.status_of(loop))["state"] in ("running", "paused"):
+                await self.control_loop(loop, "cancel")
+        await self._cluster.post("/training/delete", {"runs": [run.key]})
+        for loop in loops:
+            loop.is_cancelled = True
+        self._ledger.delete(run)
+        self.campaigns = {name: entry for name, entry in self.campaigns.items() if entry[0] is not run}
+        self._fleet.faults = {where: kind for where, kind in self._fleet.faults.items() if where[0] != run.key}
+        await self._cluster.pass_time(1)
+        await self._check_is_gone(run, loops)
+        if starts_anew:
+            loop = await self._start(*fields_of(run.key), settings)
+            status = await self.status_of(loop)
+            require(status["first_generation"] == 1 and not status["best"], "a new run inherits models", status)
+
+    async def _check_is_gone(self, run, loops):
+        names = {run.key, *(loop.id for loop in loops)}
+        for path, field in (("/data/usage", "run"), ("/datasets", "dataset"), ("/loop/list", "id")):
+            listed = {row[field] for row in (await self._cluster.get(path))["items"]}
+            require(names.isdisjoint(listed), "a deleted run is listed", f"{path}: {names & listed}")
+        self._cluster.check_state()
+
     # -- games -------------------------------------------------------------------------------------------------
 
     @action(run=INDEX, items=st.sampled_from([1, 5]))
@@ -264,7 +293,7 @@ class User:
 
     async def add_campaign(self, run, config, **fields):
         variant, name = fields_of(run.key)
-        campaign = f"c{len(self.campaigns)}"
+        campaign = f"c{next(self._campaign_numbers)}"
         body = {"campaign_id": campaign, "config": variant | config, "experiment": name or None, **fields}
         await self._cluster.post("/campaigns", body)
         self.campaigns[campaign] = run, fields["work_type"]
@@ -316,7 +345,7 @@ class User:
 
     def _variant(self, index):
         board_types = [f"toy.{board}" for board in self._game.boards] or ["toy"]
-        variants = [{"board_type": name, "num_players": count} for count in self._game.sides for name in board_types]
+        variants = [{"board_type": name, "num_players": sides} for sides in self._game.sides for name in board_types]
         return variants[index % len(variants)]
 
     def _new_name(self):

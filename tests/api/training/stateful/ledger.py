@@ -88,6 +88,13 @@ class Ledger:
             run.files |= run.source.files  # A training may have got its window already.
         run.source = source
 
+    def delete(self, run):
+        """The runs on its games get them as their own."""
+        del self.runs[run.key]
+        for other in self.runs.values():
+            if other.source is run:
+                self.set_source(other, None)
+
     def note_seed(self, run, item):
         if (seed := item["config"].get("seed")) is not None:
             first = run.seeds.setdefault(seed, item["work_id"])

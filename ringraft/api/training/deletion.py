@@ -1,0 +1,346 @@
+"""The route that deletes runs or a whole game. ``state.training.deletions`` explains how a deletion works."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from ringraft.api.files.usage import WAIT_S, Counts, run_files, space_view, warnings_of
+from ringraft.api.games import game_catalog, variants
+from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_rejection
+from ringraft.base.run_name import RunName
+from ringraft.base.schema import ID, Array, Boolean, Checker, Field, Object
+from ringraft.data import whole_files
+from ringraft.data.store import IDLE_S
+from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
+from ringraft.duties.file_replication import COLLECT_EVERY_S
+from ringraft.duties.run_files import PINS, Ownership, Space, code_of, entry_context
+from ringraft.games.arguments import TRAINING
+from ringraft.responses.deletion import DeletedRun, Kept, RunsDeleted
+from ringraft.state.commands import AdvanceDeletion, DeleteRuns
+from ringraft.state.encoding.versions import fit_to_version
+from ringraft.state.model import Command, Rejected
+from ringraft.state.payloads import SHA256_BYTES
+from ringraft.state.tables import Tables
+from ringraft.state.training import deletions, generations
+from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, registered_name
+from ringraft.state.training.datasets import SEPARATOR, source_of
+from ringraft.state.training.decide.cost import cost_of_run
+from ringraft.state.training.decide.deletion import LISTS_MAX, unfinished_items, why_not
+from ringraft.state.view import cost_view, rfc3339
+from ringraft.training.history.loops import settings_of
+from ringraft.training.history.progress import last_activity
+
+NAMES_MAX: Final = 256
+BODY: Final = Object(
+    {
+        "runs": Field(Array(TRAINING, NAMES_MAX, 1), "Each as `GAME[:NAME]`.", refers=True),
+        "all_variants": Field(Boolean(), "Also delete the runs of those names in the game's other variants."),
+        "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code.", refers=True),
+        "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
+    }
+)
+DELETE: Final = Verb("training/delete", Role.ADMIN, True, False, Checker(BODY))
+
+
+class Inventory(NamedTuple):
+    """The files of the runs to delete."""
+
+    freed: Space
+    kept: dict[str, int]
+    """The bytes that each other owner has too."""
+    lists: tuple[bytes, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+INVENTORIES: Final[web.AppKey[Counts[Inventory]]] = web.AppKey("deletion_inventories")
+
+
+async def delete(call: Call) -> RunsDeleted:
+    if ("runs" in call.body) == ("game" in call.body):
+        raise Problem("invalid_field", "give either runs or game")
+    command = call.command(DELETE, DeleteRuns(()))
+    if isinstance(fitting := fit_to_version(command, call.node.replica.machine.voter_table), Rejected):
+        raise problem_from_rejection(fitting)
+    await at_leader(call)
+    await at_leader(call, Consistency.LINEARIZABLE)
+    if command.key is not None and (command.key.principal, command.key.key) in call.node.replica.machine.tables.keys:
+        # A repeat gets the first outcome, although a new run may have the name by now.
+        return await _carry_out(call, DeleteRuns(()), _empty_answer(call))
+    op, already_deleted = await _resolve(call)
+    answer = _empty_answer(call) | {"already_deleted": already_deleted}
+    if already_deleted and not op.keys:
+        return answer
+    _check(call.node.replica.machine.tables, op)
+    is_dry_run = bool(call.body.get("dry_run"))
+    inventory = await call.request.app[INVENTORIES].result(
+        (op, is_dry_run), lambda: _take_inventory(call, op, is_dry_run), min(WAIT_S, call.left_s() / 2)
+    )
+    if inventory is None:
+        return answer | {"status": "counting"}
+    _check(call.node.replica.machine.tables, op)
+    answer = _described(call, op, inventory, answer)
+    if is_dry_run:
+        return answer | {"status": "planned"}
+    return await _carry_out(call, replace(op, lists=inventory.lists), answer)
+
+
+async def _carry_out(call: Call, op: DeleteRuns, answer: RunsDeleted) -> RunsDeleted:
+    """Start the deletion, and take its steps while the request has time. The leader's duty takes the others."""
+    number = (await commit(call, call.command(DELETE, op), DELETE))["number"]
+    until_s = call.left_s() / 2
+    while call.left_s() > until_s:
+        try:
+            if (await commit(call, Command(AdvanceDeletion(number))))["is_done"]:
+                return answer
+        except Problem:
+            break
+    return answer | {"status": "deleting"}
+
+
+# -- what is meant -----------------------------------------------------------------------------------------------
+
+
+async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
+    """Return the command, and the names under which all is deleted already. Raises Problem."""
+    if "game" in call.body:
+        await call.node.replica.wait_archived()
+        return _resolve_game(call, await call.node.archive.read(last_activity))
+    tables = call.node.replica.machine.tables
+    living = {key for key in deletions.all_runs(tables) if not deletions.is_being_deleted(tables, key)}
+    keys: set[str] = set()
+    already_deleted = []
+    for given in call.body["runs"]:
+        named = _keys_named(tables, RunName.parse(given).run, all_variants=bool(call.body.get("all_variants")))
+        if named & living:
+            keys |= named & living
+        elif any(key in tables.deleted_runs or deletions.is_being_deleted(tables, key) for key in named):
+            already_deleted.append(given)
+        else:
+            others = sorted(key for key in living if _is_of_same_game(tables, key, min(named)))
+            hint = f"its game has {', '.join(others[: variants.NAMES_SHOWN])}" if others else "see ringraft data usage"
+            raise Problem("not_found", f"there is no run {given}, so nothing was deleted; {hint}")
+    return DeleteRuns(tuple(sorted(keys)), by=call.principal.name), already_deleted
+
+
+def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
+    """Return the keys that a name can stand for. A run may have outlived its game or its board."""
+    known = deletions.all_runs(tables) | tables.deleted_runs.keys()
+    game, separator, name = given.partition(SEPARATOR)
+    if given in known:
+        key = given
+    elif variants.is_variant(tables, game):
+        key = game_catalog.variant_with_board(tables, game) + separator + name
+    else:
+        key = game_catalog.with_players(tables, {"board_type": game})[1] + separator + name
+    if not all_variants:
+        return {key}
+    board_type = game_name(game) if variants.is_variant(tables, game) else game
+    namesakes = (other for other in known if other.partition(SEPARATOR)[2] == name)
+    own = {other for other in namesakes if deletions.is_of_game(tables, other, board_type)}
+    if board_type != game:
+        own = {other for other in own if deletions.variant_of(other).endswith(game.removeprefix(board_type))}
+    return own or {key}
+
+
+def _is_of_same_game(tables: Tables, key: str, other: str) -> bool:
+    return registered_name(tables, key) == registered_name(tables, other)
+
+
+def _resolve_game(call: Call, archived: dict[str, int]) -> tuple[DeleteRuns, list[str]]:
+    """``archived`` is the result of ``last_activity``, which alone knows the variants that have only results."""
+    tables, game = call.node.replica.machine.tables, call.body["game"]
+    own_name = game.partition(BOARD_SEPARATOR)[0]
+    if game not in tables.games and own_name in tables.games:
+        fix = f"give {own_name} for all boards, or delete the board's runs with ringraft delete"
+        raise Problem("not_found", f"{game} is a board and no game; {fix}")
+    keys = deletions.keys_of_game(tables, game)
+    for key, at_ms in archived.items():
+        if deletions.is_of_game(tables, key, game) and at_ms > deletions.game_deleted_wall_ms(tables, key):
+            keys |= {key, deletions.variant_of(key)}
+    is_under_way = any(other.game == game and not other.is_done for other in tables.deletions.values())
+    if not is_under_way and (keys or game in tables.games):
+        return DeleteRuns(tuple(sorted(keys)), game, by=call.principal.name), []
+    was_there = game in tables.game_histories or any(
+        deletions.is_of_game(tables, key, game) for key in tables.deleted_runs
+    )
+    if is_under_way or was_there:
+        return DeleteRuns(()), [game]
+    raise Problem("not_found", f"no game {game} is registered or has runs or ratings; see ringraft data usage")
+
+
+def _check(tables: Tables, op: DeleteRuns) -> None:
+    """Raise Problem if something uses the runs. Only the leader reads the settings of loops."""
+    if (refusal := why_not(tables, op, entry_context(tables))) is not None:
+        raise problem_from_rejection(refusal)
+    for name, loop in sorted(tables.loops.items()):
+        followed = set(op.keys).intersection(settings_of(loop).league or ())
+        if followed and not loop.has_ended and loop.key not in op.keys:
+            run = min(followed)
+            fix = f"run 'ringraft loop set {name} league=...' without it first; a model such as {run}@N would stay"
+            raise Problem("conflict", f"the league of {loop.key} follows the best model of {run}: {fix}")
+
+
+# -- the files ---------------------------------------------------------------------------------------------------
+
+
+async def _take_inventory(call: Call, op: DeleteRuns, is_dry_run: bool) -> Inventory:
+    """Count the files of all runs. Unless it is a dry run, store the lists of those that go. Raises Problem."""
+    await call.node.replica.wait_archived()
+    files, deleted = run_files(call), {*op.keys, code_of(op.game)}
+    ownership = Ownership([*sorted(deletions.all_runs(call.node.replica.machine.tables)), *files.other_owners()])
+    lists: list[bytes] = []
+    listed = bytearray()
+    for owner in ownership.owners:
+        async for batch in files.of(owner):
+            ownership.add(owner, batch, await files.sizes(batch))
+            if owner in deleted and not is_dry_run and len(lists) < LISTS_MAX:
+                listed += b"".join(batch.files)
+            if len(listed) >= LISTED_MAX * SHA256_BYTES:
+                lists.append(await _store_list(call, bytes(listed)))
+                listed.clear()
+    if listed:
+        lists.append(await _store_list(call, bytes(listed)))
+    freed, kept = await asyncio.to_thread(ownership.without, deleted)
+    return Inventory(freed, kept, tuple(lists), tuple(warnings_of(call, files)))
+
+
+async def _store_list(call: Call, content: bytes) -> bytes:
+    """Return the SHA-256 of the stored list. A full disk must not prevent a deletion, so one copy is enough."""
+    try:
+        sha256 = await whole_files.write(call.node.transfers, content, LIST_NAME, needs_other=False, frees_space=True)
+    except whole_files.FAULTS as fault:
+        fix = "nothing was deleted; see ringraft data status"
+        raise Problem("store_unavailable", f"the list of the files cannot be stored ({fault}); {fix}") from None
+    return bytes.fromhex(sha256)
+
+
+# -- the answer --------------------------------------------------------------------------------------------------
+
+
+def _empty_answer(call: Call) -> RunsDeleted:
+    return {
+        "status": "deleted",
+        "game": call.body.get("game"),
+        "runs": [],
+        "already_deleted": [],
+        "freed": space_view(Space()),
+        "kept_bytes": 0,
+        "kept": [],
+        "freed_at": None,
+        "warnings": [],
+    }
+
+
+def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDeleted) -> RunsDeleted:
+    tables = call.node.replica.machine.tables
+    living = deletions.all_runs(tables)
+    runs = [key for key in op.keys if key in living]
+    kept: list[Kept] = [
+        {"owner": owner, "bytes": inventory.kept.get(owner, 0), "why": why}
+        for owner in sorted({*living, *inventory.kept}.difference(op.keys))
+        if (why := _why_kept(tables, owner, op.keys)) or owner in inventory.kept
+    ]
+    for row in kept:
+        row["why"] = row["why"] or "it has the same files"
+    warnings = [*inventory.warnings, *_backup_warnings(call)]
+    if namesakes := sorted({other for key in runs for other in _namesakes(tables, key, living)}.difference(op.keys)):
+        warnings.append(f"these runs of the same name stay: {', '.join(namesakes[: variants.NAMES_SHOWN])}")
+    return answer | {
+        "runs": [_run_view(tables, key) for key in runs],
+        "freed": space_view(inventory.freed),
+        "kept_bytes": inventory.freed.shared_bytes,
+        "kept": kept,
+        "freed_at": rfc3339(_freed_wall_ms(call, op)) if inventory.freed.files else None,
+        "warnings": warnings,
+    }
+
+
+def _namesakes(tables: Tables, key: str, living: set[str]) -> list[str]:
+    name = key.partition(SEPARATOR)[2]
+    return [other for other in living if other.partition(SEPARATOR)[2] == name and _is_of_same_game(tables, other, key)]
+
+
+def _run_view(tables: Tables, key: str) -> DeletedRun:
+    return {
+        "run": key,
+        "generations": len(generations.numbers(tables, key)),
+        "games": tables.datasets[key].totals.games if key in tables.datasets else 0,
+        "loops": sum(loop.key == key for loop in tables.loops.values()),
+        "cancelled": len(unfinished_items(tables, [key])),
+        **cost_view(cost_of_run(tables, key)),
+    }
+
+
+def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
+    """Return what another owner needs of the runs, or an empty string."""
+    if owner == PINS:
+        return "they are pinned; 'ringraft data unpin' lets them expire"
+    reasons = []
+    parent = generations.ancestry_of(tables, owner).forked_from
+    if parent is not None and parent[0] in keys:
+        reasons.append(f"it is a fork of {parent[0]}@{parent[1]}")
+    if (source := source_of(tables, owner)) in keys:
+        reasons.append(f"it trained on the games of {source}, whose newest become its own")
+    leagues = (record.league for name, record in tables.leagues.items() if tables.loops[name].key == owner)
+    models = [bytes.fromhex(member.agent) for league in leagues for member in league.members if member.generation]
+    if any((key, model) in tables.indexes.model_generations for key in keys for model in models):
+        reasons.append("its league has some of the models")
+    return ", and ".join(reasons)
+
+
+def _freed_wall_ms(call: Call, op: DeleteRuns) -> int:
+    """Return when the files have gone. A file stays while its item is in the queue, and for an hour after its use."""
+    tables, settings, now_ms = call.node.replica.machine.tables, call.node.settings, call.node.clock.wall_ms()
+    used_ms = [loop.changed_wall_ms for loop in tables.loops.values() if loop.key in op.keys]
+    used_ms += [tables.costs[key].changed_log_ms - tables.log_ms + now_ms for key in op.keys if key in tables.costs]
+    used_ms += [tables.datasets[key].next_wall_ms for key in op.keys if key in tables.datasets]
+    used_ms += [tables.lineages[key].newest_wall_ms for key in op.keys if key in tables.lineages]
+    used_ms += [tables.games[op.game].added_wall_ms] if op.game in tables.games else []
+    used_ms += [now_ms] if unfinished_items(tables, op.keys) else []
+    free_ms: float = max(now_ms, max(used_ms, default=now_ms) + max(1000 * IDLE_S, tables.limits.retention_ms))
+    if settings.data.store is not None:
+        free_ms += 1000 * settings.backup.keep * settings.backup.every_s
+    return round(free_ms + 1000 * (COLLECT_EVERY_S + settings.data.sync_s))
+
+
+def _backup_warnings(call: Call) -> list[str]:
+    settings = call.node.settings
+    holders = running_backups(call.node.replica.machine.tables, call.node.clock.wall_ms())
+    warnings = [f"the files stay until the backup of {holder} has ended" for holder in holders[:1]]
+    if settings.data.store is not None and settings.backup.every_s:
+        warnings.append(f"the files stay in the store until its {settings.backup.keep} backups have been replaced")
+    return warnings
+
+
+def routes() -> list[Route]:
+    return [
+        Route(
+            "POST",
+            "/training/delete",
+            delete,
+            (Role.ADMIN,),
+            "Delete runs, or a whole game",
+            "training",
+            answers=[Answer(200, "Repeat the request while the status is `counting`.", RunsDeleted)],
+            problems=(
+                *("not_found", "conflict", "upgrading", "idempotency_mismatch"),
+                *("queue_full", "rate_limited", "store_unavailable"),
+            ),
+            writes=True,
+            body=BODY,
+            body_forms=(
+                {"required": ["runs"], "not": {"required": ["game"]}},
+                {"required": ["game"], "not": {"required": ["runs"]}},
+            ),
+            body_example={"runs": ["hex8:baseline"], "dry_run": True},
+            doc="Refused while a loop, campaign, schedule or item uses them. What other runs and pins have stays.",
+        ),
+    ]

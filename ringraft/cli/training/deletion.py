@@ -1,0 +1,113 @@
+"""``ringraft delete`` and ``ringraft game delete``: remove runs or a whole game, and free their files."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from ringraft.base.run_name import RUN_FORM
+from ringraft.cli.support import completion
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.output import echo, echo_err, plural, render
+from ringraft.cli.support.reasons import warn
+from ringraft.cli.support.request import DRY_RUN, YES, Answer, ask_confirmation
+from ringraft.cli.support.run_argument import parse_run
+from ringraft.cli.support.sizes import size
+from ringraft.client.training import Games, Models
+
+if TYPE_CHECKING:
+    from ringraft.responses.deletion import RunsDeleted
+
+PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "states", "records_bytes": "records"}
+
+
+@click.command()
+@click.argument("runs", nargs=-1, required=True, metavar=f"{RUN_FORM}…", shell_complete=completion.configs)
+@click.option("--all-variants", is_flag=True, help="Also those of these names on the other boards and player counts.")
+@DRY_RUN
+@YES
+@cluster_command
+async def delete(target: Target, runs: tuple[str, ...], all_variants: bool, dry_run: bool, yes: bool) -> None:
+    """Delete runs, and free their games and models.
+
+    It says what goes and what stays, and asks. What forks, leagues, pins and backups need stays. GAME alone is the run
+    without a name; "game delete" deletes a whole game. Requires the admin role.
+
+    \b
+    Examples:
+      ringraft delete hex8:wide hex8:narrow --dry-run
+    """
+    names = [parse_run(text, takes_generation=False).run for text in runs]
+    models = Models(target.client)
+    plan = await models.delete(names, all_variants=all_variants, dry_run=True) if dry_run or not yes else None
+    if plan is not None and plan["runs"]:
+        # Exactly what was shown goes, even if another run of that name starts meanwhile.
+        names, all_variants = [row["run"] for row in plan["runs"]], False
+    await _confirm_and_delete(plan, partial(models.delete, names, all_variants=all_variants), dry_run=dry_run)
+
+
+@click.command("delete")
+@click.argument("name", metavar="GAME")
+@DRY_RUN
+@YES
+@cluster_command
+async def delete_game(target: Target, name: str, dry_run: bool, yes: bool) -> None:
+    """Delete a game with all its runs, ratings and code.
+
+    That covers every board and number of players. A built-in game itself stays. Requires the admin role.
+
+    \b
+    Examples:
+      ringraft game delete nim --dry-run
+    """
+    games = Games(target.client)
+    plan = await games.delete(name, dry_run=True) if dry_run or not yes else None
+    await _confirm_and_delete(plan, partial(games.delete, name), dry_run=dry_run)
+
+
+async def _confirm_and_delete(
+    plan: RunsDeleted | None, carry_out: Callable[[], Awaitable[RunsDeleted]], *, dry_run: bool
+) -> None:
+    """``plan`` is None if the user has confirmed in advance."""
+    if plan is not None and (dry_run or plan["status"] == "deleted"):
+        warn(plan["warnings"])
+        render(plan, lambda _: echo(*_lines(plan)), "nothing was changed")
+        return
+    if plan is not None:
+        echo_err(*_lines(plan))
+        warn(plan["warnings"])
+        what = f"the game {plan['game']}" if plan["game"] else ", ".join(row["run"] for row in plan["runs"])
+        ask_confirmation(f"Delete {what} for good?")
+    done = await carry_out()
+    warn(done["warnings"] if plan is None else ())
+    unfinished = "the leader goes on removing the records; ringraft data usage shows what is left"
+    render(done, lambda _: echo(*_lines(done)), unfinished if done["status"] == "deleting" else "")
+
+
+def _lines(answer: RunsDeleted) -> Iterator[str]:
+    is_plan = answer["status"] == "planned"
+    verb = "would delete" if is_plan else "deleted"
+    yield from (f"{name} is already deleted" for name in answer["already_deleted"])
+    if answer["already_deleted"] and not answer["runs"]:
+        return
+    if answer["game"]:
+        yield f"{verb} the game {answer['game']} with its ratings"
+    for row in answer["runs"]:
+        parts = [plural(row["generations"], "generation"), plural(row["games"], "game"), plural(row["loops"], "loop")]
+        if row["cancelled"]:
+            parts.append(plural(row["cancelled"], "unfinished item"))
+        yield f"{verb} {row['run']}: {', '.join(parts)}"
+    for kept in answer["kept"]:
+        yield f"{size(kept['bytes'])} {'would stay' if is_plan else 'stay'} for {kept['owner']}: {kept['why']}"
+    freed: Answer = answer["freed"]
+    if answer["freed_at"] is None:
+        yield "that frees no files"
+        return
+    by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in PARTS.items() if freed[name])
+    at = datetime.fromisoformat(answer["freed_at"]).astimezone().strftime("%Y-%m-%d %H:%M %Z")
+    amount = f"{size(freed['bytes'])} in {plural(freed['files'], 'file')}" + (f" ({by_part})" if by_part else "")
+    yield f"{amount} {'would' if is_plan else 'will'} be freed on each node that has a copy, by {at}"

@@ -1,0 +1,75 @@
+"""Responses about the space that runs take, and about their deletion."""
+
+from typing import Literal, TypedDict
+
+from ringraft.responses.parts import Time
+from ringraft.responses.ratings import Cost
+
+
+class Space(TypedDict):
+    """One copy of each stored file."""
+
+    files: int
+    bytes: int
+    games_bytes: int
+    models_bytes: int
+    states_bytes: int
+    records_bytes: int
+
+
+class RunSpace(Space):
+    run: str
+    shared_bytes: int
+    """The part that another run or a pin has too."""
+    freed_bytes: int
+    """The rest, which deleting only this run frees."""
+
+
+class DeletedRuns(Cost):
+    """All runs that were deleted, and what they had cost."""
+
+    names: int
+    deleting: list[str]
+    """Those whose records are still being removed."""
+    waiting_bytes: int
+    """Their files that were still stored when the leader last looked."""
+
+
+class DataUsage(TypedDict):
+    items: list[RunSpace]
+    counted_at: Time | None
+    """Null until the first count has ended."""
+    is_counting: bool
+    """Whether a newer count is under way."""
+    deleted: DeletedRuns
+    warnings: list[str]
+
+
+class DeletedRun(Cost):
+    run: str
+    generations: int
+    games: int
+    loops: int
+    cancelled: int
+    """The unfinished items that its ended loops have left."""
+
+
+class Kept(TypedDict):
+    owner: str
+    """A run, `pins`, or a game's code."""
+    bytes: int
+    why: str
+
+
+class RunsDeleted(TypedDict):
+    status: Literal["counting", "planned", "deleting", "deleted"]
+    """`counting` has changed nothing, and `planned` ends a dry run. The leader finishes what is `deleting`."""
+    game: str | None
+    runs: list[DeletedRun]
+    already_deleted: list[str]
+    freed: Space
+    kept_bytes: int
+    kept: list[Kept]
+    freed_at: Time | None
+    """By this time the files leave the voters' disks, or else the object store."""
+    warnings: list[str]

@@ -1,0 +1,72 @@
+"""Tells which of the archive's models, results and plans are of deleted runs (``state.training.deletions``)."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.archive.store import Archive
+from ringraft.base.run_name import UNNAMED
+from ringraft.state.tables import Tables
+from ringraft.state.times import wall_ms_of
+from ringraft.state.training import deletions
+from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.training.history.progress import origins
+
+
+def deletion_times(tables: Tables, variant: str) -> dict[str, int]:
+    """Return ``deleted_wall_ms`` of each of a variant's runs that was deleted."""
+    return {record.key: record.wall_ms for record in deletions.deleted_in(tables, variant)}
+
+
+async def deleted_models(archive: Archive, tables: Tables, variant: str) -> set[str]:
+    """Return the models that deleted runs of a variant have had. Raises ArchiveBusy."""
+    records = deletions.deleted_in(tables, variant)
+
+    def read(connection: sqlite3.Connection) -> set[str]:
+        models = {model.hex() for record in records for model in record.untrained_models}
+        for record in records:
+            sql = "SELECT model FROM trained WHERE config = ? AND at_wall_ms <= ?"
+            models.update(model for (model,) in connection.execute(sql, (record.key, record.wall_ms)))
+        return models
+
+    return await archive.read(read) if records else set()
+
+
+async def hidden_models(archive: Archive, tables: Tables, variant: str) -> set[str]:
+    """Return the models that only deleted runs have had, and which are therefore not listed. Raises ArchiveBusy."""
+    if not (models := await deleted_models(archive, tables, variant)):
+        return models
+    times = deletion_times(tables, variant)
+    trained = await archive.read(lambda connection: origins(connection, variant, times))
+    is_in_use = deletions.model_in_use(tables, variant)
+    return await asyncio.to_thread(
+        lambda: {model for model in models if model not in trained and not is_in_use(bytes.fromhex(model))}
+    )
+
+
+def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
+    """Return whether the plan with this first step, which was started for the run ``key``, went with a deletion."""
+    config, variant = first["config"], deletions.variant_of(key)
+    deleted_ms = [deletions.game_deleted_wall_ms(tables, key)]
+    # A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
+    if SEPARATOR in key or config.get("planner") == "loop" or config.get("promote"):
+        deleted_ms.append(deletions.deleted_wall_ms(tables, key))
+    match config.get("sides"):
+        case {"first": {"name": str(one)}, "second": {"name": str(other)}}:
+            runs = (joined(variant, "" if name == UNNAMED else name) for name in (one, other))
+            deleted_ms += (deletions.deleted_wall_ms(tables, run) for run in runs)
+    return wall_ms_of(first["created_at"]) <= max(deleted_ms)
+
+
+def without_deleted(tables: Tables, times: Mapping[str, int]) -> dict[str, int]:
+    """Return the result of ``last_activity`` without the keys under which nothing has happened since a deletion."""
+    variants = set(map(deletions.variant_of, deletions.all_runs(tables)))
+    deleted_ms = {key: record.wall_ms for key, record in tables.deleted_runs.items()}
+    for key, record in tables.deleted_runs.items():
+        # The results of a named run are stored under its variant.
+        if (variant := deletions.variant_of(key)) not in variants:
+            deleted_ms[variant] = max(deleted_ms.get(variant, 0), record.wall_ms)
+    return {key: at_ms for key, at_ms in times.items() if at_ms > deleted_ms.get(key, -1)}

@@ -1,0 +1,35 @@
+"""``ringraft delete``, ``game delete`` and ``data usage`` against an in-process node."""
+
+import asyncio
+import json
+
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import ok
+from tests.api.training.experiments import A, B, C, generation
+from tests.wording import Naming
+
+
+async def test_runs_and_a_game_are_deleted_only_with_a_confirmation(run_at):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+
+        def run(*words):
+            return asyncio.to_thread(run_at, node.url, *words)
+
+        async def left():
+            return sorted(row["run"] for row in json.loads((await run("data", "usage", "--json"))[1])["items"])
+
+        model = node.files.store.put([bytes(2048)], 2048, "model").sha256
+        for name, best in (("a", model), ("b", A), ("c", B)):
+            await generation(api, name, best)
+        await ok(api.post("/models", {"config": "hex5_3p:a", "model": C}))
+        assert (await run("data", "usage"))[1].splitlines()[1] == Naming("hex5_2p:a", "2 KiB")
+        _, stdout, stderr = await run("delete", "hex5:a", "hex5:b", "--dry-run")
+        assert stdout == Naming("would delete hex5_2p:a", "hex5_2p:b", "2 KiB") and stderr == Naming("hex5_3p:a")
+        code, _, stderr = await run("delete", "hex5:a")
+        assert (code, stderr) == (2, Naming("--yes")) and len(await left()) == 4
+        assert (await run("delete", "hex5", "--yes"))[0] == 4, "a game's name is only its run without a name"
+        assert (await run("delete", "hex5:a", "hex5:b", "--all-variants", "--yes"))[0] == 0
+        assert await left() == ["hex5_2p:c"]
+        assert (await run("delete", "hex5:a"))[:2] == (0, Naming("already deleted"))
+        assert (await run("game", "delete", "hex5", "--yes"))[1] == Naming("hex5_2p:c")
+        assert await left() == []
