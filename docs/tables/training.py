@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from docs.tables.render import fields, limits, size
-from ringraft.api.training import experiments, file_names, loops, plans
+from ringraft.api.training import file_names, loops, plans
 from ringraft.archive import search
-from ringraft.base import bundle, pgn, rows
+from ringraft.base import bundle, pgn, rows, run_name
 from ringraft.base.schema import Field, Object
 from ringraft.cli.training import result_files
 from ringraft.duties.notify import delivery
@@ -123,7 +123,7 @@ MATCHES = {
         f"{result_files.RESULTS_MAX:,} games of PGN, each of {pgn.GAME_CHARS_MAX:,} characters; "
         f"{rows.ROWS_MAX:,} rows or {rows.FILE_BYTES_MAX >> 20} MiB of CSV"
     ),
-    "Runs in a comparison": f"{experiments.EXPERIMENTS_MAX}",
+    "Runs in a comparison": f"{run_name.RUNS_COMPARED_MAX}",
     "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",
     "Results by which workers are compared": f"the newest {workers.RESULTS_KEPT:,}",
     "Pairs of worker and opponent that a gate checks": f"{checking.SHARES_MAX}; the games of further ones always count",

@@ -11,7 +11,9 @@ FORM: Final = f"{RUN_FORM}[@N]"
 UNNAMED: Final = "-"
 """Stands for the name of a run that has none. No run can have this name."""
 PLAYERS_DEFAULT: Final = 2
+RUNS_COMPARED_MAX: Final = 48
 _PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
+_SEED: Final = re.compile(r"(?:\A|-)seed[1-9][0-9]?\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,16 @@ class RunName:
 
     def __str__(self) -> str:
         return self.run if self.generation is None else f"{self.run}@{self.generation}"
+
+
+def with_seed(name: str | None, number: int) -> str:
+    """Return the name that ``--seeds`` gives one of its runs, such as ``wide-seed2``."""
+    return f"{name}-seed{number}" if name else f"seed{number}"
+
+
+def without_seed(name: str) -> str:
+    """Return the name that ``--seeds`` has made this one from. Any other name stays."""
+    return _SEED.sub("", name) or UNNAMED
 
 
 def players_of(variant: str) -> int:

@@ -48,10 +48,10 @@ class Ratings(Subject):
         return await self._get("/training/progress", config=config)
 
     async def compare(
-        self, config: str, names: Sequence[str] = (), *, consistency: str | None = None
+        self, config: str, names: Sequence[str] = (), *, generation: int | None = None, consistency: str | None = None
     ) -> ratings.Experiments:
-        """A game's experiments by Elo, cost and settings, and their ``matches``."""
-        query = {"names": ",".join(names)} if names else {}
+        """A game's experiments by Elo, cost and settings, their ``groups`` of seeds, and their ``matches``."""
+        query = {"names": ",".join(names) or None, "generation": generation}
         return await self._get("/training/experiments", config=config, consistency=consistency, **query)
 
     async def difference(

@@ -262,6 +262,7 @@ class CurvePoint(TypedDict):
     games: int | None
     hours: float | None
     dollars: float | None
+    mean_score: float | None
 
 
 class Cost(TypedDict):
@@ -308,6 +309,33 @@ class Experiment(Cost):
     is_anchored: bool
     difference: Interval | None
     curve: list[CurvePoint]
+    group: str
+    seed: int | None
+    versions: list[int]
+
+
+class GroupResult(TypedDict):
+    name: str
+    generation: int
+    value: float
+
+
+class RunGroup(TypedDict):
+    name: str
+    runs: list[str]
+    differs: Json
+    generation: int | None
+    unit: Literal["elo", "score"]
+    results: list[GroupResult]
+    left_out: dict[str, str]
+    mean: Interval | None
+    difference: Interval | None
+
+
+class GroupVerdict(Words):
+    state: Literal["too_few", "unlinked", "different_params", "uneven", "unclear", "unconfirmed", "clear"]
+    warning: str | None
+    top: str | None
 
 
 class ExperimentsVerdict(Words):
@@ -349,5 +377,7 @@ class Experiments(TypedDict):
     others: list[str]
     ratings_age_s: int
     verdict: ExperimentsVerdict
+    groups: list[RunGroup]
+    group_verdict: GroupVerdict | None
     differences: Differences
     matches: list[Match]

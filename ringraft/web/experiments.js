@@ -10,11 +10,18 @@ import { session } from "./session.js";
 import { badge, card, choices, command, empty, muted, table, timeAgo } from "./widgets.js";
 
 const UNNAMED = "-";
-const COMPARED_MAX = 12;
+const COMPARED_MAX = 48;
 /** With more experiments than this, bands would hide the lines. */
 const FEW_MAX = 4;
 const VALUE_CHARS_MAX = 60;
-const VERDICT_COLORS = { clear: "green", unclear: "amber", unlinked: "amber", different_params: "amber" };
+const VERDICT_COLORS = {
+  clear: "green",
+  unconfirmed: "amber",
+  unclear: "amber",
+  unlinked: "amber",
+  uneven: "amber",
+  different_params: "amber",
+};
 const AXES = [
   ["generation", "Generation"],
   ["games", "Self-play games"],
@@ -28,10 +35,14 @@ const allNames = ({ experiments, others }) => [...experiments.map((one) => one.n
 /** The cards of a comparison; null with fewer than two experiments. */
 export function comparisonCards(comparison) {
   if (!comparison || allNames(comparison).length < 2) return null;
-  const { verdict, anchor, matches } = comparison;
+  const { verdict, group_verdict: groupVerdict, anchor, matches } = comparison;
+  // A verdict on groups replaces that on the best models, which are the luckiest of their groups.
+  const hasSeveralGroups = Boolean(groupVerdict) && groupVerdict.state !== "too_few";
   // An experiment keeps its colour when others are left out.
   const names = allNames(comparison);
-  const experiments = comparison.experiments.map((one) => ({ ...one, ...curveLook(names.indexOf(one.name)) }));
+  const groupNames = hasSeveralGroups ? comparison.groups.map((group) => group.name).sort() : [];
+  const look = (one) => curveLook(hasSeveralGroups ? groupNames.indexOf(one.group) : names.indexOf(one.name));
+  const experiments = comparison.experiments.map((one) => ({ ...one, ...look(one) }));
   const top = experiments.find((one) => one.name === verdict.top);
   // Intervals against the anchor would share its error, and so hide a clear difference.
   const isMany = experiments.length > FEW_MAX;
@@ -46,8 +57,9 @@ export function comparisonCards(comparison) {
       "Runs",
       { id: "experiments", aside: experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match") },
       names.length > 2 && picker(comparison),
-      h("p", { id: "comparison" }, badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail),
-      verdict.warning && h("p", { id: "comparison-warning" }, muted(verdict.warning)),
+      groupVerdict && verdictLines("group-verdict", groupVerdict),
+      groupVerdict && h("div", { id: "groups" }, groupsTable(comparison.groups, experiments)),
+      !hasSeveralGroups && verdictLines("comparison", verdict),
       top && h("div.legend", experiments.map(entry), h("span", scale, bands)),
       h(
         "div.plots.axes",
@@ -62,6 +74,39 @@ export function comparisonCards(comparison) {
       matches.length > 0 && card("Matches", { id: "matches" }, h("ul.matches", matches.map(matchRow))),
     ),
   ];
+}
+
+function verdictLines(id, { state, answer, detail, warning }) {
+  // The verdict's commands are between backticks.
+  const parts = detail.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+  return [
+    h("p", { id }, badge(answer, VERDICT_COLORS[state]), " ", parts),
+    warning && h("p", { id: `${id}-warning` }, muted(warning)),
+  ];
+}
+
+/** A row for each set of runs that differ only in their seed, the highest first. */
+function groupsTable(groups, experiments) {
+  const isScore = groups[0].unit === "score";
+  const format = isScore ? number : count;
+  const range = (estimate) =>
+    estimate
+      ? [h("b", format(estimate.value)), muted(` (${format(estimate.low)} to ${format(estimate.high)})`)]
+      : muted(NONE);
+  const name = (group) => h("span.beside", swatch(experiments.find((one) => one.group === group.name)), label(group.name));
+  const differs = (group) => Object.entries(group.differs).map(([key, value]) => h("div", h("code", key), " ", valueText(value)));
+  return table(
+    "Groups of runs that differ only in their seed",
+    [
+      ["Group", name],
+      [isScore ? "Mean score" : "Mean Elo", (group) => range(group.mean)],
+      ["Behind", (group) => range(group.difference)],
+      ["Results", (group) => group.results.map(({ value }) => format(value)).join(" · ") || muted(NONE)],
+      ["Generation", (group) => group.generation ?? muted(NONE)],
+      ["Differs", differs],
+    ],
+    groups,
+  );
 }
 
 function picker(comparison) {
@@ -171,6 +216,10 @@ function sideBySide(comparison, experiments, top) {
     ["Generations", (one) => h("div.beside", count(one.generations), one.loop && loop(one))],
     ...differing("params"),
     ...differing("settings"),
+    new Set(experiments.map((one) => one.versions?.join()).filter(Boolean)).size > 1 && [
+      "Version of the code",
+      (one) => h("mark", one.versions.join(", ") || NONE),
+    ],
     new Set(experiments.map((one) => one.simulations)).size > 1 && [
       "Rated with",
       (one) => h("mark", one.simulations === null ? NONE : `${count(one.simulations)} simulations`),

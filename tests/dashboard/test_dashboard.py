@@ -18,6 +18,7 @@ from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import experiments
 from tests.api.training.played_run import play_run
+from tests.api.training.seeded_runs import open_lab
 from tests.breadth import by_tier
 from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
@@ -395,6 +396,19 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
         await page.until(f"{TOO_WIDE}.length === 0")
         await page.click("#side-by-side th a")
         await page.shows("#dataset", "10 in the window")
+
+
+async def test_groups_of_seeds_have_their_means_and_the_verdict(page, tmp_path):
+    async with open_lab(tmp_path) as lab:
+        await lab.train_seeds("fast", (730, 706, 665), params={"rate": 9})
+        await lab.train_seeds("slow", (626, 585, 526))
+        await page.open(lab.api.node.url + "/#/training/toy_2p")
+        await page.shows("#group-verdict", "fast is rated higher")
+        await page.shows("#groups", "579 (454 to 704)")
+        assert await page.evaluate("document.querySelector('#comparison') === null")
+        await page.screenshot(tmp_path / "groups.png")
+        await page.width(390)
+        await page.until(f"{TOO_WIDE}.length === 0")
 
 
 async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 from ringraft.api.games import game_catalog
@@ -10,13 +11,15 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of
 from ringraft.auth.principals import Role
-from ringraft.base.schema import NAME, Array, Field
+from ringraft.base.run_name import RUNS_COMPARED_MAX, without_seed
+from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer
 from ringraft.responses.ratings import Experiments
-from ringraft.training.history import comparison
+from ringraft.state.tables import Tables
+from ringraft.training.history import comparison, groups
 from ringraft.training.history.experiments import keys_of, name_of
 
-EXPERIMENTS_MAX: Final = 12
-"""The most experiments in one comparison. More lines cannot be told apart."""
+RECENT: Final = 12
+"""The experiments that are compared by default, besides their other seeds. More lines cannot be told apart."""
 
 
 async def compare(call: Call) -> Experiments:
@@ -24,14 +27,17 @@ async def compare(call: Call) -> Experiments:
     tables = call.node.replica.machine.tables
     variant = setups.variant_of(tables, call.query["config"])
     known = keys_of(tables, variant)
-    named = [setups.key_of_name(tables, variant, name) for name in call.query.get("names", ())]
-    keys = sorted(set(named or known[:EXPERIMENTS_MAX]))
+    named = [key for name in call.query.get("names", ()) for key in _keys_of_name(tables, variant, name, known)]
+    keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
+    until = call.query.get("generation")
     lines = await lines_of(call.node, variant, keys)
     entries = []
     for key, line in zip(keys, lines, strict=True):
         record, config = await setups.config_of(call, key, line)
-        entries.append(comparison.entry(tables, key, line, record, config, game_catalog.of_config(tables, config)))
+        game = game_catalog.of_config(tables, config)
+        entries.append(comparison.entry(tables, key, line, record, config, game, until))
     verdict = await asyncio.to_thread(comparison.rate, entries)
+    run_groups, group_verdict = await asyncio.to_thread(groups.compare, entries, until)
     rows = [one.row for one in entries]
     pinned = [one.model for line in lines[:1] for one in line.ratings.rows if one.is_pinned]
     return {
@@ -39,11 +45,27 @@ async def compare(call: Call) -> Experiments:
         "anchor": next(iter(pinned), None),
         "ratings_age_s": lines[0].ratings_age_s if lines else 0,
         "verdict": verdict,
+        "groups": run_groups,
+        "group_verdict": group_verdict,
         "experiments": rows,
         "differences": comparison.differences(rows),
         "others": [name_of(key) for key in known if key not in keys],
         "matches": await matches.MATCHES.newest(call, variant),
     }
+
+
+def _keys_of_name(tables: Tables, variant: str, name: str, known: Sequence[str]) -> list[str]:
+    """Return the run of that name, or else the runs that ``--seeds`` has made from it. Raises Problem."""
+    runs = [key for key in known if without_seed(name_of(key)) == name]
+    if runs and name not in map(name_of, runs):
+        return runs
+    return [setups.key_of_name(tables, variant, name)]
+
+
+def _recent(known: Sequence[str]) -> list[str]:
+    """Return the most recently active runs, each with its other seeds."""
+    stems = dict.fromkeys(without_seed(name_of(key)) for key in known[:RECENT])
+    return [key for stem in stems for key in known if without_seed(name_of(key)) == stem]
 
 
 def routes() -> list[Route]:
@@ -60,11 +82,16 @@ def routes() -> list[Route]:
                   "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
                   "loop, and `differences` names those that differ. `others` are the runs left out. "
                   "The verdict has a `warning` if `params` differ that the game's matches may use. "
+                  "It is about single models. `group_verdict` is about settings, and null unless one of the `groups` "
+                  "has several runs, which differ only in their seed. A group's `results` are its runs' after "
+                  "`generation`, and its `difference` is from the highest group. `versions` are those of the code. "
                   + AGE_DOC,
               query={"config": Field(NAME, "A game or a variant.", required=True),
-                     "names": Field(Array(setups.EXPERIMENT, EXPERIMENTS_MAX),
-                                    f"{setups.WHAT} Default: the {EXPERIMENTS_MAX} most recently active.",
-                                    refers=True)},
+                     "names": Field(Array(setups.EXPERIMENT, RUNS_COMPARED_MAX),
+                                    f"{setups.WHAT} NAME also stands for NAME-seed1 and so on, if it is no run. "
+                                    f"Default: the {RECENT} most recently active, with their other seeds.",
+                                    refers=True),
+                     "generation": Field(Integer(1, INTEGER_MAX), "Compare all groups after this generation.")},
               answers=[Answer(200, "The runs, sorted by name.", Experiments)]),
         *matches.routes(),
     ]  # fmt: skip

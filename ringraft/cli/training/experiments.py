@@ -8,18 +8,28 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import format_dollars, match_lines
-from ringraft.base.run_name import FORM, UNNAMED, RunName
+from ringraft.base.outcomes import elo_text, format_dollars, match_lines, mean_text
+from ringraft.base.run_name import FORM, RUNS_COMPARED_MAX, UNNAMED, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import as_text, echo, output_options, printed, render, wants_csv
+from ringraft.cli.support.output import (
+    OutputFormat,
+    as_text,
+    echo,
+    echo_err,
+    output_format,
+    output_options,
+    printed,
+    render,
+    wants_csv,
+)
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS, interval_columns, rating_columns, short_agent
+from ringraft.cli.training.agents import BOUNDS, interval_columns, pairs_text, rating_columns, short_agent
 from ringraft.cli.training.loops import HOW_TO_PRICE
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Datasets
@@ -71,14 +81,21 @@ def _run_of(variant: str, name: str) -> str:
 @click.command()
 @click.argument("game", required=False, metavar=f"[{FORM}]", shell_complete=completion.configs)
 @click.argument("others", nargs=-1, metavar="…", shell_complete=completion.configs)
+@click.option("--generation", type=click.IntRange(1), metavar="N", help="Compare all groups after this generation.")
+@click.option("--curves", is_flag=True, help="List each run's Elo by generation, games, hours and dollars.")
 @cluster_command
 @watchable
-async def compare(target: Target, game: str | None, others: tuple[str, ...]) -> None:
+async def compare(
+    target: Target, game: str | None, others: tuple[str, ...], generation: int | None, curves: bool
+) -> None:
     """Compare a game's runs, or two generations.
 
     One argument stands for the 12 most recently active runs of its game, and none for the most recently active game.
-    The name - is the run without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that
-    differ. --json also has each run's Elo by generation, games, hours and dollars.
+    The name - is the run without a name. ± is half the 95 % interval, and DIFFERS has the parameters, settings and
+    versions of the code that differ.
+
+    Runs that differ only in their seed are a group, and the verdict on groups rests on the scatter between their runs.
+    GAME:NAME also stands for the runs that loop start --seeds has made from it.
 
     Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval. The answer rests
     on the games between the two models, which elo match plays. ELO is the estimate of the ratings for generation GEN.
@@ -87,9 +104,13 @@ async def compare(target: Target, game: str | None, others: tuple[str, ...]) -> 
     Examples:
       ringraft elo compare hex8
       ringraft elo compare hex8:baseline hex8:wide --json
+      ringraft elo compare hex8 --curves -o csv
       ringraft elo compare hex8@30 hex8@40
     """
     if game is not None and any("@" in word for word in (game, *others)):
+        if curves or generation:
+            option = "--curves" if curves else "--generation"
+            raise click.UsageError(f"{option} is for whole runs; write them without @N, or leave it out")
         await _compare_generations(target.client, [parse_run(word) for word in (game, *others)])
         return
     names = list(others)
@@ -98,7 +119,11 @@ async def compare(target: Target, game: str | None, others: tuple[str, ...]) -> 
         game = next((key for key in known if ":" in key), known[0])
     elif _are_runs(game, others):
         game, names = await _names_of(target.client, (game, *others))
-    render(await Ratings(target.client).compare(game, names), _print_comparison)
+    comparison = await Ratings(target.client).compare(game, names, generation=generation)
+    if curves and not names and comparison["others"] and "groups" in comparison:
+        names = [*(row["name"] for row in comparison["experiments"]), *comparison["others"]]
+        comparison = await Ratings(target.client).compare(game, names[:RUNS_COMPARED_MAX], generation=generation)
+    render(comparison, _print_curves if curves else _print_comparison)
 
 
 async def _compare_generations(client: Client, runs: list[RunName]) -> None:
@@ -123,7 +148,33 @@ def _print_difference(found: Body) -> None:
     Rows("", columns)([first, second | (found.get("measured") or found["difference"] or {})])
 
 
+def _print_curves(comparison: Body) -> None:
+    """Print a row for each point of each run's curve. A voter of release 0.6 sends no groups, seeds or scores."""
+    rows = [
+        {"config": run["config"], "group": run.get("group"), "seed": run.get("seed"), "mean_score": None, **point}
+        for run in comparison["experiments"]
+        for point in run["curve"]
+    ]
+    columns: dict[str, Cell] = {
+        "RUN": "config",
+        "GROUP": "group",
+        "?SEED#": "seed",
+        "!GENERATION#": "generation",
+        "GAMES#": "games",
+        "HOURS#": "hours",
+        "DOLLARS#": "dollars",
+        "!ELO#": "elo",
+        "ERROR#": "error",
+    }
+    if any(row["mean_score"] is not None for row in rows):
+        columns["!MEAN SCORE#"] = "mean_score"
+    Rows("", columns, f"no run of {comparison['config']} has a model with rating games yet")(rows)
+    if comparison["others"]:
+        echo_err(f"Not shown: {', '.join(comparison['others'])}")
+
+
 def _print_comparison(found: Body) -> None:
+    has_versions = len({tuple(row["versions"]) for row in found["experiments"] if row.get("versions")}) > 1
     ranked = sorted(
         found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
     )
@@ -139,22 +190,51 @@ def _print_comparison(found: Body) -> None:
         ),
         **interval_columns("+BEHIND#", "difference", is_signed=True),
         "+LOOP": "loop",
-        "!DIFFERS~": lambda row: _differs(row, found["differences"]),
+        "!DIFFERS~": lambda row: _differs(row, found["differences"], has_versions=has_versions),
+        "+GROUP": lambda row: row.get("group"),
+        "+SEED#": lambda row: row.get("seed"),
     }
     Rows("", columns, f"{found['config']} has no runs; start one with `ringraft loop start`")(ranked)
     if ranked and output_options().has_headings:
+        if found.get("group_verdict") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
+            echo()
+            _print_groups(found["groups"])
         echo()
         for line in _notes(found):
             echo(line)
 
 
-def _differs(one: Body, differences: Body) -> str | None:
+def _print_groups(groups: list[Body]) -> None:
+    is_score = groups[0]["unit"] == "score"
+
+    def interval(name: str) -> Cell:
+        return lambda group: group[name] and (mean_text(group[name]) if is_score else elo_text(group[name], "", "-"))
+
+    def results(group: Body) -> str | None:
+        values = (result["value"] for result in group["results"])
+        return " ".join(f"{value:.4g}" if is_score else str(round(value)) for value in values) or None
+
+    columns: dict[str, Cell] = {
+        "GROUP": "name",
+        "RUNS#": lambda group: len(group["results"]),
+        "GEN#": "generation",
+        f"!MEAN {'SCORE' if is_score else 'ELO'}#": interval("mean"),
+        "BEHIND#": interval("difference"),
+        "?RESULTS": results,
+        "!DIFFERS~": lambda group: pairs_text(group["differs"]) or None,
+    }
+    Rows("", columns)(groups)
+
+
+def _differs(one: Body, differences: Body, *, has_versions: bool) -> str | None:
     differs = [
         f"{name}={as_text(one[part][name])}"
         for part, names in differences.items()
         for name in names
         if name in one[part]
     ]
+    if has_versions and one["versions"]:
+        differs.append(f"version={','.join(map(str, one['versions']))}")
     return " ".join(differs) or None
 
 
@@ -178,11 +258,17 @@ def _rival(verdict: Body, rows: list[Body]) -> str:
 
 
 def _notes(found: Body) -> list[str]:
-    verdict, rows = found["verdict"], found["experiments"]
-    lines = [f"{verdict['answer']}. {verdict['detail']}", *filter(None, [verdict["warning"]])]
+    """A verdict on groups replaces that on the best models, which are the luckiest of their groups."""
+    verdict, on_groups, rows = found["verdict"], found.get("group_verdict"), found["experiments"]
+    is_on_models = on_groups is None or on_groups["state"] == "too_few"
+    lines = _verdict_lines(on_groups) if on_groups else []
+    if is_on_models:
+        lines += _verdict_lines(verdict)
+    if on_groups is None and verdict["state"] == "clear":
+        lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
     for played in found["matches"]:
         lines += _match_lines(played)
-    if verdict["state"] in ("unlinked", "different_params", "unclear"):
+    if is_on_models and verdict["state"] in ("unlinked", "different_params", "unclear"):
         names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
         runs = " ".join(_run_of(found["config"], name) for name in names)
         lines.append(f"To play their best models: ringraft elo match {runs} --wait")
@@ -193,6 +279,10 @@ def _notes(found: Body) -> list[str]:
     if found["others"]:
         lines.append(f"Not shown: {', '.join(found['others'])}")
     return lines
+
+
+def _verdict_lines(verdict: Body) -> list[str]:
+    return [f"{verdict['answer']}. {verdict['detail']}", *filter(None, [verdict["warning"]])]
 
 
 def _match_lines(played: Body) -> list[str]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from ringraft.games.description import Description
+from ringraft.responses.parts import Json
 from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, MatchVerdict
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, Milestone
 from ringraft.state.tables import Tables
@@ -14,10 +15,11 @@ from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run,
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
+from ringraft.training.history.recipes import Recipe, recipe_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
 from ringraft.training.ratings.measured import measured_lead, measured_rounds
-from ringraft.training.ratings.points import is_unsupported, lead_of
+from ringraft.training.ratings.points import is_unsupported, lead_of, mean_view, own_scores
 
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
@@ -30,12 +32,23 @@ class Entry(NamedTuple):
     line: Line
     marks: Sequence[Milestone]
     game: Description
+    recipe: Recipe
 
 
 def entry(
-    tables: Tables, key: str, line: Line, loop: LoopRecord | None, config: Mapping[str, Any], game: Description
+    tables: Tables,
+    key: str,
+    line: Line,
+    loop: LoopRecord | None,
+    config: Mapping[str, Any],
+    game: Description,
+    until: int | None,
 ) -> Entry:
-    """An experiment without its ratings. Its ``params`` include the defaults, so that equal values look equal."""
+    """An experiment without its ratings. Its ``params`` include the defaults, so that equal values look equal.
+
+    Its recipe ends with generation ``until``, if that is given.
+    """
+    recipe = recipe_of(tables, key, loop, game)
     cost, dataset = tables.costs.get(key) or CostRecord(key, 0), games_of(tables, key)
     row: Experiment = {
         "name": name_of(key),
@@ -57,8 +70,13 @@ def entry(
         "is_anchored": False,
         "difference": None,
         "curve": [],
+        "group": name_of(key),
+        "seed": recipe.seed,
+        "versions": list(recipe.versions),
     }
-    return Entry(row, line, tables.lineages[key].milestones if key in tables.lineages else (), game)
+    if until is not None:
+        recipe = recipe_of(tables, key, loop, game, until)
+    return Entry(row, line, tables.lineages[key].milestones if key in tables.lineages else (), game, recipe)
 
 
 def differences(rows: Sequence[Experiment]) -> Differences:
@@ -71,8 +89,8 @@ def differences(rows: Sequence[Experiment]) -> Differences:
 def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
     """Add the ratings to the entries' rows, and return the verdict."""
     rated: list[tuple[Experiment, Rating]] = []
-    measured = [_measured(one.line) for one in entries]
-    for (row, line, _, _), models in zip(entries, measured, strict=True):
+    measured = [measured_models(one.line) for one in entries]
+    for (row, line, *_), models in zip(entries, measured, strict=True):
         # A new best model has no rating games yet. Until it has, its newest measured predecessor stands in.
         newest = line.generations.get(line.best or "", row["generations"])
         if model := next((one for one in reversed(models) if line.generations[one] <= newest), None):
@@ -81,7 +99,7 @@ def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
             row["elo"], row["error"] = rating.elo, rating.error
             rated.append((row, rating))
     rated.sort(key=lambda pair: (not pair[1].is_confirmed, -pair[1].elo))
-    for (row, line, marks, _), models in zip(entries, measured, strict=True):
+    for (row, line, marks, *_), models in zip(entries, measured, strict=True):
         row["curve"] = _curve(line, models, marks, rated[0][1], is_priced=row["dollars"] is not None) if rated else []
     return _with_unequal_matches(_verdict(rated, entries[0].line.ratings if entries else Ratings()), entries)
 
@@ -90,7 +108,7 @@ def _hours(duration_ms: int) -> float:
     return round(duration_ms / HOUR_MS, 5)
 
 
-def _measured(line: Line) -> list[str]:
+def measured_models(line: Line) -> list[str]:
     """The models that have rating games, oldest first. Gate games alone flatter a model."""
     own = [model for model in line.generations if model in line.rated and model not in line.abandoned]
     if (confirmed := [model for model in own if not line.rated[model].is_provisional]) or line.best not in line.rated:
@@ -155,19 +173,28 @@ def _with_unequal_matches(verdict: ExperimentsVerdict, entries: Sequence[Entry])
 
     If that is certain, the rows lose their ``difference``.
     """
-    rated = [(row, game) for row, _, _, game in entries if row["elo"] is not None and row["params"]]
-    names = differing([row["params"] for row, _ in rated])
-    if used := [name for name in names if any(name in (game.match_params or ()) for _, game in rated)]:
+    rated = [(one.row["params"], one.game) for one in entries if one.row["elo"] is not None]
+    detail, warning = unequal_matches(rated)
+    if detail is None:
+        return {**verdict, "warning": warning}
+    for one in entries:
+        one.row["difference"] = None
+    return {**verdict, "state": "different_params", "answer": "Not comparable", "detail": detail}
+
+
+def unequal_matches(runs: Sequence[tuple[Json, Description]]) -> tuple[str | None, str | None]:
+    """Return why the Elo of runs with these ``params`` is not comparable, or else why it may not be."""
+    games = [game for params, game in runs if params]
+    names = differing([params for params, _ in runs])
+    if used := [name for name in names if any(name in (game.match_params or ()) for game in games)]:
         detail = (
             f"Their matches are played with different params ({_listed(used)}), so their Elo is not on one scale. "
             "In a match between them both play with the same."
         )
-        for one in entries:
-            one.row["difference"] = None
-        return {**verdict, "state": "different_params", "answer": "Not comparable", "detail": detail}
-    if names and any(game.match_params is None for _, game in rated):
-        verdict["warning"] = f"The Elo is comparable only if matches ignore the params that differ: {_listed(names)}."
-    return verdict
+        return detail, None
+    if names and any(game.match_params is None for game in games):
+        return None, f"The Elo is comparable only if matches ignore the params that differ: {_listed(names)}."
+    return None, None
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -184,6 +211,7 @@ def _curve(
         marked = [one for one in models if one[: 2 * MODEL_PREFIX_BYTES] in took]
         models = list(dict.fromkeys((models[0], *marked, models[-1]))) if len(marked) >= POINTS_MAX else models
         models = [models[at * (len(models) - 1) // (POINTS_MAX - 1)] for at in range(POINTS_MAX)]
+    scores = own_scores(line.ratings) if line.is_solo else {}
     points: list[CurvePoint] = []
     for model in models:
         rating, mark = line.rated[model], took.get(model[: 2 * MODEL_PREFIX_BYTES])
@@ -197,6 +225,7 @@ def _curve(
                 "games": mark[1] if mark else None,
                 "hours": _hours(mark[2]) if mark else None,
                 "dollars": dollars(mark[3]) if mark and is_priced else None,
+                "mean_score": mean_view(scores[rating.model])["value"] if rating.model in scores else None,
             }
         )
     return points

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
@@ -50,12 +50,12 @@ def params_of(config: Mapping[str, Any]) -> Json:
     return params if isinstance(params, dict) else {}
 
 
-def learning_settings(config: Mapping[str, Any]) -> Json:
+def learning_settings(config: Mapping[str, Any], names: Iterable[str] = COMPARED) -> Json:
     try:
         settings = Loop.of(config).settings
     except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
         return {}  # Its first step was added by hand.
-    values = {name: settings.value_of(name) for name in COMPARED}
+    values = {name: settings.value_of(name) for name in names}
     return {name: value for name, value in values.items() if value is not None}
 
 

@@ -29,7 +29,7 @@ INFORMATION_MIN: Final = 1e-13
 """Relative to the largest contest. It keeps the matrix invertible when an agent has played only far-off opponents."""
 ONE_SIDED_WEIGHT: Final = 1e-4
 """The first guess hardly uses a contest in which a seat has no points, because that only bounds the difference."""
-COLUMNS_KEPT: Final = 24
+COLUMNS_KEPT: Final = 50
 """Of each covariance. A verdict needs two, and a comparison of experiments one for each."""
 
 

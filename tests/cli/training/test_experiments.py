@@ -1,12 +1,14 @@
 """``ringraft elo compare`` and ``elo match`` against an in-process node."""
 
 import asyncio
+import csv
 import json
 
 from ringraft.client import plans
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import ok
 from tests.api.training.experiments import HEX, A, B, games, generation, lose_match, step
+from tests.api.training.seeded_runs import open_lab
 from tests.api.training.test_versions import Author
 from tests.waiting import until
 
@@ -67,3 +69,29 @@ async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(
         assert "write toy_3p:t" in (await run("match", "toy:t@3", "toy:t@2"))[2]
         await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 4}))
         assert "write toy_3p:t or toy_4p:t" in (await run("matrix", "toy:t"))[2]
+
+
+async def test_groups_get_the_verdict_and_one_table_has_every_curve(run_at, tmp_path, monkeypatch):
+    async with open_lab(tmp_path) as lab:
+
+        def run(*words):
+            return asyncio.to_thread(run_at, lab.api.node.url, "elo", "compare", *words)
+
+        await lab.train_seeds("fast", (730, 706, 665), params={"rate": 9})
+        await lab.add(agents="[random]", train='{command: [learn, "{files_list}", "{model}"]}')
+        await lab.train_seeds("slow", (626, 585, 526))
+        await lab.train("other", generations=2, seed=7)
+        stdout = (await run("toy:fast", "toy:slow"))[1]
+        rows = {line.split()[0]: " ".join(line.split()) for line in stdout.splitlines() if line}
+        assert rows["fast-seed1"].endswith("rate=9 version=1") and "other" not in rows
+        assert rows["slow"].startswith("slow 3 1 579 (454 to 704) -121 (-224 to -19) 626 585 526 params.rate=1")
+        assert "fast is rated higher" in stdout and "Not confirmed" not in stdout
+        assert len((await run("toy", "-o", "csv"))[1].splitlines()) == 1 + 7, "only the table of runs"
+
+        monkeypatch.setattr("ringraft.api.training.experiments.RECENT", 1)
+        points = list(csv.DictReader((await run("toy", "--curves", "-o", "csv"))[1].splitlines()))
+        assert len(points) == 8 and len({point["SEED"] for point in points}) == 7
+        [point] = [point for point in points if point["GENERATION"] == "2"]
+        assert [point[name] for name in ("RUN", "SEED", "GAMES", "DOLLARS")] == ["toy_2p:other", "7", "20", ""]
+        assert (points[0]["GROUP"], round(float(points[0]["ELO"])), float(point["HOURS"]) > 0) == ("fast", 730, True)
+        assert "--curves is for whole runs" in (await run("toy:other@1", "toy:other@2", "--curves"))[2]

@@ -1,0 +1,327 @@
+"""Compares settings rather than runs. Runs with the same recipe (``recipes``) are a group, and each gives one result.
+
+A result is the rating of the run's best model, when the run was as long as the shortest of its group. Its luck is part
+of the scatter between runs, on which the verdict rests (``ratings.scatter``). But ratings add up the steps within each
+run, and one setting may inflate those more than another. So a group is only "rated higher" until games between the two
+groups agree. A game of one player has mean scores instead, which need no such match.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from itertools import combinations, product
+from statistics import fmean
+from typing import Final, NamedTuple
+
+from ringraft.base.outcomes import elo_text, mean_text
+from ringraft.base.run_name import UNNAMED, without_seed
+from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
+from ringraft.training.history.comparison import Entry, measured_models, unequal_matches
+from ringraft.training.history.experiments import differing, label
+from ringraft.training.ratings import points, scatter
+from ringraft.training.ratings.answers import interval_view, uneven_text
+from ringraft.training.ratings.elo import SHOWN_DIGITS, Ratings
+from ringraft.training.ratings.measured import measured_lead, measured_rounds
+from ringraft.training.ratings.statistics import Interval
+
+NAMES_JOINED: Final = 3
+
+
+class Result(NamedTuple):
+    """The model that stands for a run, and its Elo or mean score."""
+
+    entry: Entry
+    generation: int
+    agent: str
+    value: float
+    error: float
+    """Half of the value's 95 % interval."""
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    name: str
+    entries: Sequence[Entry]
+    length: int | None
+    """The generation after which its runs are compared."""
+    results: Sequence[Result]
+    left_out: dict[str, str]
+    """Why each of the other runs gives no result."""
+
+    @property
+    def values(self) -> list[float]:
+        return [result.value for result in self.results]
+
+    @property
+    def middle(self) -> str:
+        """The model of the run with the median result, as ``elo match`` takes it."""
+        result = sorted(self.results, key=lambda result: result.value)[(len(self.results) - 1) // 2]
+        return f"{result.entry.row['config']}@{result.generation}"
+
+
+class Scale:
+    """The unit of the results, and how exactly the games have measured them.
+
+    Runs can share an error, because they are forks of one model or have arrived at the same file. Their scatter does
+    not show that. So no interval is narrower than the luck of the games alone makes it.
+    """
+
+    def __init__(self, ratings: Ratings, *, is_score: bool) -> None:
+        self.ratings = ratings
+        self.is_score = is_score
+        self._scores = points.own_scores(ratings) if is_score else {}
+
+    def result_of(self, entry: Entry, length: int) -> Result | None:
+        """Return the run's newest best model up to that generation that has been measured."""
+        line = entry.line
+        last = min(length, line.generations.get(line.best or "", length))
+        for model in reversed(measured_models(line)):
+            generation, rating = line.generations[model], line.rated[model]
+            if generation > last or (line.best and model not in line.bests):
+                continue
+            if not self.is_score:
+                return Result(entry, generation, rating.model, rating.elo, rating.error)
+            if rating.model in self._scores:
+                score = points.mean(self._scores[rating.model])
+                return Result(entry, generation, rating.model, score.value, score.high - score.value)
+        return None
+
+    def has_all(self, results: Sequence[Result]) -> bool:
+        """Return whether the results are on one scale."""
+        return self.is_score or all(self.ratings.are_linked(result.agent, results[0].agent) for result in results)
+
+    def mean(self, group: Group) -> Interval:
+        squared_error = fmean(result.error**2 for result in group.results) - self._spread(group)
+        return scatter.mean_of(group.values, math.sqrt(max(0.0, squared_error)))
+
+    def difference(self, group: Group, other: Group, groups: int) -> Interval:
+        between = fmean(self._gap_error(*pair) ** 2 for pair in product(group.results, other.results))
+        squared_error = between - self._spread(group) - self._spread(other)
+        return scatter.difference_of(group.values, other.values, groups, math.sqrt(max(0.0, squared_error)))
+
+    def _spread(self, group: Group) -> float:
+        """Return the part of the results' squared errors that their mean averages out."""
+        return sum(self._gap_error(*pair) ** 2 for pair in combinations(group.results, 2)) / len(group.results) ** 2
+
+    def _gap_error(self, result: Result, other: Result) -> float:
+        if result.agent == other.agent:
+            return 0.0
+        gap = None if self.is_score else self.ratings.difference(result.agent, other.agent)
+        return math.hypot(result.error, other.error) if gap is None else gap.high - gap.value
+
+    def rounded(self, value: float) -> float:
+        return round(value, points.SHOWN_DIGITS if self.is_score else SHOWN_DIGITS) + 0.0
+
+    def shown(self, interval: Interval) -> Interval:
+        return Interval(self.rounded(interval.value), self.rounded(interval.low), self.rounded(interval.high))
+
+    def text(self, interval: Interval) -> str:
+        return f"{mean_text(asdict(interval))} points" if self.is_score else elo_text(asdict(interval), sign="-")
+
+
+def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[RunGroup], GroupVerdict | None]:
+    """Return the groups, the highest first, and their verdict, which is None unless a group has several runs.
+
+    Each entry's row gets its ``group``. With ``length``, all runs are compared after that generation.
+    Do not call this on the event loop.
+    """
+    if not entries:
+        return [], None
+    scale = Scale(entries[0].line.ratings, is_score=entries[0].line.is_solo)
+    members = _by_recipe(entries)
+    groups = [_group(name, own, scale, length) for name, own in zip(_names(members), members, strict=True)]
+    groups.sort(key=lambda group: -fmean(group.values) if group.results else math.inf)
+    for group in groups:
+        for entry in group.entries:
+            entry.row["group"] = group.name
+    tested = [group for group in groups if len(group.results) >= scatter.RUNS_MIN]
+    verdict = _without_test(groups, tested, scale)
+    leads: dict[str, Interval] = {}
+    if verdict is None:
+        leads = {rival.name: scale.difference(tested[0], rival, len(tested)) for rival in tested[1:]}
+        verdict = _from_leads(tested, leads, scale)
+    verdict["warning"] = " ".join(filter(None, [verdict["warning"], *_warnings(groups, tested)])) or None
+    names = differing([group.entries[0].recipe.view() for group in groups])
+    views = [_view(group, scale, leads.get(group.name), names) for group in groups]
+    return views, verdict if len(groups) < len(entries) else None
+
+
+def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:
+    members: list[list[Entry]] = []
+    for entry in entries:
+        if alike := next((group for group in members if group[0].recipe.is_like(entry.recipe)), None):
+            alike.append(entry)
+        else:
+            members.append([entry])
+    return members
+
+
+def _names(members: Sequence[Sequence[Entry]]) -> list[str]:
+    """Return each group's name: the one that its seeds share, if no other group has it, or else its runs' names."""
+    run_names = [[entry.row["name"] for entry in group] for group in members]
+    stems = [set(map(without_seed, names)) for names in run_names]
+    groups_by_stem = Counter(stem for own in stems for stem in own)
+    group_names = []
+    for names, (stem, *other_stems) in zip(run_names, stems, strict=True):
+        if len(names) > 1 and not other_stems and groups_by_stem[stem] == 1 and stem != UNNAMED:
+            group_names.append(stem)
+        else:
+            group_names.append("+".join(names[:NAMES_JOINED]) + ("+…" if names[NAMES_JOINED:] else ""))
+    return group_names
+
+
+def _group(name: str, entries: Sequence[Entry], scale: Scale, length: int | None) -> Group:
+    """A short run shortens its group. To leave it out would favour a setting whose bad runs fail or are stopped."""
+    left_out: dict[str, str] = {}
+    counted: list[Entry] = []
+    for entry in sorted(entries, key=lambda entry: -entry.row["generations"]):
+        row, seed = entry.row, entry.recipe.seed
+        twin = next((other for other in counted if seed is not None and other.recipe.seed == seed), None)
+        if row["generations"] < (needed := max(length or 0, entry.recipe.first_generation)):
+            left_out[row["name"]] = f"has not trained generation {needed}"
+        elif scale.result_of(entry, row["generations"]) is None:
+            left_out[row["name"]] = "has no best model with rating games"
+        elif twin is not None:
+            left_out[row["name"]] = f"has the same seed as {label(twin.row['name'])}"
+        else:
+            counted.append(entry)
+    length = length or min((entry.row["generations"] for entry in counted), default=None)
+    results = []
+    for entry in sorted(counted, key=lambda entry: entry.row["name"]):
+        if result := scale.result_of(entry, length or 0):
+            results.append(result)
+        else:
+            left_out[entry.row["name"]] = f"has no best model with rating games up to generation {length}"
+    return Group(name, entries, length if results else None, results, dict(sorted(left_out.items())))
+
+
+def _view(group: Group, scale: Scale, top_lead: Interval | None, differing_names: Sequence[str]) -> RunGroup:
+    has_mean = len(group.results) >= scatter.RUNS_MIN and scale.has_all(group.results)
+    values = group.entries[0].recipe.view()
+    results: list[GroupResult] = [
+        {"name": result.entry.row["name"], "generation": result.generation, "value": scale.rounded(result.value)}
+        for result in group.results
+    ]
+    return {
+        "name": group.name,
+        "runs": [entry.row["name"] for entry in group.entries],
+        "differs": {name: values[name] for name in differing_names if name in values},
+        "generation": group.length,
+        "unit": "score" if scale.is_score else "elo",
+        "results": results,
+        "left_out": group.left_out,
+        "mean": interval_view(scale.shown(scale.mean(group))) if has_mean else None,
+        "difference": None if top_lead is None else interval_view(scale.shown(top_lead.negated)),
+    }
+
+
+def _without_test(groups: Sequence[Group], tested: Sequence[Group], scale: Scale) -> GroupVerdict | None:
+    """Return the verdict if the groups cannot be tested against each other."""
+    verdict: GroupVerdict = {"state": "too_few", "answer": "Too few seeds", "detail": "", "top": None, "warning": None}
+    if len(groups) == 1:
+        detail = "The runs differ only in their seed or their length, so a lead among them says nothing about settings."
+        return {**verdict, "answer": "One group", "detail": detail}
+    if len(tested) < 2:
+        detail = f"A verdict on settings needs two groups that each have at least {scatter.RUNS_MIN} rated runs."
+        return {**verdict, "detail": detail}
+    verdict["answer"] = "Not comparable"
+    if scale.ratings.uneven_score is not None:
+        return {**verdict, "state": "uneven", "detail": uneven_text(scale.ratings.uneven_score)}
+    why, _ = _unequal_matches(tested)
+    if why:
+        return {**verdict, "state": "different_params", "detail": why}
+    first, *others = (result for group in tested for result in group.results)
+    if apart := next((other for other in others if not scale.has_all([first, other])), None):
+        runs = [result.entry.row["config"] for result in (first, apart)]
+        detail = f"No rating games link {runs[0]} with {runs[1]}; `ringraft elo match {' '.join(runs)}` links them."
+        return {**verdict, "state": "unlinked", "detail": detail}
+    return None
+
+
+def _unequal_matches(tested: Sequence[Group]) -> tuple[str | None, str | None]:
+    return unequal_matches([(group.entries[0].recipe.params, group.entries[0].game) for group in tested])
+
+
+def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scale) -> GroupVerdict:
+    """Return the verdict on the first group. ``leads`` has its lead over each of the others."""
+    top, *rivals = tested
+    closest = min(rivals, key=lambda rival: leads[rival.name].low)
+    lead = scale.text(leads[closest.name])
+    runs = f"{len(top.results)} runs against {len(closest.results)}"
+    verdict: GroupVerdict = {"state": "unclear", "answer": "Not clear", "detail": "", "top": top.name, "warning": None}
+    if leads[closest.name].low <= 0:
+        sentences = [f"With {runs}, the lead of {top.name} over {closest.name}, {lead}, could be luck."]
+        if behind := [rival.name for rival in rivals if leads[rival.name].low > 0]:
+            sentences.append(f"Its mean is clearly above that of {', '.join(behind)}.")
+        sentences.append("More seeds narrow the interval.")
+        if not scale.is_score and _lead_in_matches(top, closest, scale.ratings) is None:
+            sentences.append(
+                "The two groups have not played each other, so their ratings can also hide a difference: "
+                f"{_match_command(top, closest)} would show a large one."
+            )
+        return {**verdict, "detail": " ".join(sentences)}
+    detail = f"With {runs}, it leads {closest.name} by {lead}, which is more than the luck of seeds."
+    for rival in () if scale.is_score else rivals:
+        if doubt := _doubt_from_matches(top, rival, scale.ratings):
+            answer = f"{top.name} is rated higher"
+            return {**verdict, "state": "unconfirmed", "answer": answer, "detail": f"{detail} {doubt}"}
+    agreement = "" if scale.is_score else " The games between the groups agree."
+    return {**verdict, "state": "clear", "answer": f"{top.name} is stronger", "detail": detail + agreement}
+
+
+def _doubt_from_matches(top: Group, rival: Group, ratings: Ratings) -> str | None:
+    """Return why the games between the two groups do not confirm the first one's lead; None if they do."""
+    lead, command = _lead_in_matches(top, rival, ratings), _match_command(top, rival)
+    if lead is None:
+        return f"Ratings of separate runs can mislead, so confirm it against {rival.name}: {command}"
+    if lead.high < 0:
+        return f"But it has clearly lost its games against {rival.name}, so the ratings mislead here."
+    if lead.low <= 0:
+        return f"But its games against {rival.name} show no clear lead; {command} plays more."
+    for own, other in product(top.results, rival.results):
+        if points.is_unsupported(measured_rounds(ratings, own.agent, other.agent)):
+            return f"But it has won the rounds against {rival.name} without a lead in points; {points.LONGER_ROUNDS}."
+    return None
+
+
+def _lead_in_matches(group: Group, other: Group, ratings: Ratings) -> Interval | None:
+    """Return the mean lead in Elo over those pairs of the groups' models that have played each other."""
+    pairs = dict.fromkeys((own.agent, rival.agent) for own, rival in product(group.results, other.results))
+    leads = [lead for pair in pairs if pair[0] != pair[1] and (lead := measured_lead(ratings, *pair))]
+    if not leads:
+        return None
+    value = fmean(lead.value for lead in leads)
+    below = math.hypot(*(lead.value - lead.low for lead in leads)) / len(leads)
+    above = math.hypot(*(lead.high - lead.value for lead in leads)) / len(leads)
+    return Interval(value, value - below, value + above)
+
+
+def _match_command(group: Group, other: Group) -> str:
+    return f"`ringraft elo match {group.middle} {other.middle} --wait`"
+
+
+def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
+    """Return what limits the verdict: unequal lengths, runs that do not count, and matches that may differ."""
+    sentences = []
+    if len({group.length for group in tested}) > 1:
+        lengths = ", ".join(f"{group.name} after generation {group.length}" for group in tested)
+        shortest = min(group.length or 0 for group in tested)
+        sentences.append(f"This compares {lengths}; for equal lengths, give `elo compare` --generation {shortest}.")
+    for group in tested:
+        last = min((result.entry.row for result in group.results), key=lambda row: row["generations"])
+        if last["generations"] == group.length < max(result.entry.row["generations"] for result in group.results):
+            sentences.append(f"{group.name} counts up to generation {group.length}, the last of {label(last['name'])}.")
+    for group in groups:
+        if len(group.entries) > 1:
+            sentences += [f"Left out: {label(name)} {why}." for name, why in group.left_out.items()]
+    if len(tested) > 1 and (untested := [group.name for group in groups if len(group.results) < scatter.RUNS_MIN]):
+        sentences.append(f"Too few rated runs for the verdict: {', '.join(untested)}.")
+    if any(result.entry.row["state"] == "running" for group in tested for result in group.results):
+        sentences.append("Some runs are still training, and among many looks some verdicts are wrong.")
+    if len({tuple(group.entries[0].recipe.versions) for group in tested}) > 1:
+        sentences.append("The groups ran different versions of the code, which must not differ in rules or matches.")
+    _, doubt = _unequal_matches(tested)
+    return [*sentences, doubt] if doubt else sentences

@@ -1,0 +1,167 @@
+"""A run's recipe: its starting point, settings, parameters and code, and their changes on the way.
+
+Runs with the same recipe differ only in their seed and their length. ``groups`` compares such sets of runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from ringraft.games.description import Description
+from ringraft.games.loop_settings import SETTINGS
+from ringraft.responses.parts import Json
+from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChange
+from ringraft.state.tables import Tables
+from ringraft.state.training import changes, generations
+from ringraft.state.training.boards import game_of_variant
+from ringraft.training.history.experiments import learning_settings
+from ringraft.training.history.loops import config_of, settings_of
+from ringraft.training.seeds import derived_seed
+
+OF_LENGTH: Final = ("generations", "final_games", "budget", "on_plateau")
+"""The settings that only say when a run stops."""
+OF_RECIPE: Final = tuple(
+    name
+    for name, setting in SETTINGS.items()
+    if (setting.traits.can_change or name == "endless") and name not in (*OF_LENGTH, "params")
+)
+TOGETHER_MS: Final = 60_000
+"""One command that changes several runs finds them at different generations, but does so within this time."""
+
+
+class Change(NamedTuple):
+    generation: int
+    """The first one that was trained with it, or that will be."""
+    wall_ms: int
+    differences: Sequence[changes.Difference]
+    versions: tuple[int, int] | None
+
+    def is_like(self, other: Change) -> bool:
+        is_together = self.generation == other.generation or abs(self.wall_ms - other.wall_ms) <= TOGETHER_MS
+        return is_together and self._content == other._content
+
+    @property
+    def _content(self) -> tuple[object, ...]:
+        return self.versions, [difference.view() for difference in self.differences]
+
+    @property
+    def text(self) -> str:
+        return f"{changes.text_of(self.differences, self.versions)} at generation {self.generation}"
+
+
+@dataclass(frozen=True, slots=True)
+class Recipe:
+    first_generation: int
+    """The first one that the run has trained itself, or will."""
+    versions: Sequence[int]
+    """Those of the game's code that have trained its generations, in order. A built-in game has none."""
+    settings: Json = field(default_factory=dict)
+    """With the starting point and the first version. Empty if no loop of the run is on record."""
+    params: Json = field(default_factory=dict)
+    changes: Sequence[Change] = ()
+    """Those that came after its first generation."""
+    seed: int | None = None
+    """That of its first loop. An endless loop has none, because each of its items derives one from its id."""
+
+    def is_like(self, other: Recipe) -> bool:
+        """Return whether the two runs are known to differ only in their seed and their length."""
+        if not self.settings or (self.settings, self.params) != (other.settings, other.params):
+            return False
+        return len(self.changes) == len(other.changes) and all(map(Change.is_like, self.changes, other.changes))
+
+    def view(self) -> Json:
+        """Return its values by name. A parameter is named like ``params.visits``."""
+        values = changes.named_params(self.params) | self.settings
+        if self.versions:
+            values["version"] = ",".join(map(str, self.versions))
+        if self.changes:
+            values["changed"] = "; ".join(change.text for change in self.changes)
+        return values
+
+
+def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Description, until: int | None = None) -> Recipe:
+    """Return a run's recipe, up to generation ``until`` if that is given. ``loop`` is its newest."""
+    newest = generations.newest(tables, key)
+    first = _first_trained(tables, key)
+    first_number = newest + 1 if first is None else first.number
+    last_number = newest if until is None else min(until, newest)
+    recorded = [(changes.first_with(tables, key, change), change) for change in changes.changes_of(tables, key)]
+    numbers = {first_number, last_number, *(number for number, _ in recorded)}
+    versions = _versions(tables, key, sorted(number for number in numbers if first_number <= number <= last_number))
+    if loop is None:
+        return Recipe(first_number, versions)
+    # A running loop is about to train with the changes that none of its generations has yet.
+    is_open = until is None and loop.state == ACTIVE
+    too_late = [change for number, change in recorded if number > max(first_number, last_number) and not is_open]
+    config = _config_before(loop, too_late)
+    first_loop = min((own for own in tables.loops.values() if own.key == key), key=lambda own: own.created_wall_ms)
+    settings = learning_settings(config, OF_RECIPE)
+    if settings:
+        settings |= _starting_point(tables, first_loop, first)
+    on_the_way = (
+        _change(number, change) for number, change in recorded if number > first_number and change not in too_late
+    )
+    return Recipe(
+        first_generation=first_number,
+        versions=versions,
+        settings=settings,
+        params={**game.params, **config["params"]},
+        changes=[change for change in on_the_way if change.differences or change.versions],
+        seed=_seed_of(first_loop),
+    )
+
+
+def _first_trained(tables: Tables, key: str) -> GenerationRecord | None:
+    """A fork begins with a copy of its parent's generation, and another run may begin with imported models."""
+    _, copied = generations.ancestry_of(tables, key).forked_from or ("", 0)
+    records = (tables.generations[key, number] for number in generations.numbers(tables, key) if number > copied)
+    return next((record for record in records if record.work_id), None)
+
+
+def _versions(tables: Tables, key: str, numbers: Sequence[int]) -> list[int]:
+    records = (generations.generation(tables, key, number) for number in numbers)
+    return list(dict.fromkeys(record.game_version for record in records if record and record.game_version))
+
+
+def _config_before(loop: LoopRecord, later: Sequence[RunChange]) -> Json:
+    """Return a loop's config as it was before these changes, which are the newest of its run."""
+    config: Json = {name: value for name, value in config_of(loop).items() if name in changes.UNRECORDED}
+    config["params"] = {}
+    for name, value in changes.settings_before(loop, later).items():
+        if name.startswith(changes.PARAMS_PREFIX):
+            config["params"][name.removeprefix(changes.PARAMS_PREFIX)] = value
+        else:
+            config[name] = value
+    return config
+
+
+def _starting_point(tables: Tables, first_loop: LoopRecord, first: GenerationRecord | None) -> Mapping[str, Any]:
+    key = first_loop.key
+    start: Json = {}
+    if forked_from := generations.ancestry_of(tables, key).forked_from:
+        start["from"] = f"{forked_from[0]}@{forked_from[1]}"
+    elif first is not None:
+        start["model"] = first.parent_model.hex()
+    else:
+        start["model"] = settings_of(first_loop).model or tables.best_model(key).hex()
+    if dataset := tables.datasets.get(key):
+        start["imported_items"] = sum(items for _, items in dataset.imports)
+    if first is not None:
+        start["version"] = first.game_version
+    elif game := game_of_variant(tables, key):
+        start["version"] = game.version
+    return {name: value for name, value in start.items() if value}
+
+
+def _change(generation: int, change: RunChange) -> Change:
+    differences = [difference for difference in changes.differences_in(change) if difference.name not in OF_LENGTH]
+    return Change(generation, change.wall_ms, differences, change.versions)
+
+
+def _seed_of(loop: LoopRecord) -> int | None:
+    if loop.is_endless:
+        return None
+    given = settings_of(loop).seed
+    return derived_seed(loop.loop_id, "loop") if given is None else given
