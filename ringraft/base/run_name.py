@@ -13,7 +13,7 @@ UNNAMED: Final = "-"
 PLAYERS_DEFAULT: Final = 2
 RUNS_COMPARED_MAX: Final = 48
 _PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
-_SEED: Final = re.compile(r"(?:\A|-)seed[1-9][0-9]?\Z")
+_SEED: Final = re.compile(r"(?:\A|-)seed([1-9][0-9]?)\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +47,12 @@ class RunName:
 def with_seed(name: str | None, number: int) -> str:
     """Return the name that ``--seeds`` gives one of its runs, such as ``wide-seed2``."""
     return f"{name}-seed{number}" if name else f"seed{number}"
+
+
+def seed_number(name: str | None) -> int | None:
+    """Return the number in a name that ``with_seed`` has made, or None for any other."""
+    ending = _SEED.search(name or "")
+    return int(ending[1]) if ending else None
 
 
 def without_seed(name: str) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 from ringraft.api.games import game_catalog, variants
 from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
 from ringraft.auth.problems import Problem
-from ringraft.base.run_name import RunName
+from ringraft.base.run_name import UNNAMED, RunName, seed_number, without_seed
 from ringraft.base.schema import Field, String
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import LoopRecord
@@ -55,8 +55,16 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
     if has_own_run or game_catalog.find(tables, given) is not None:
         runs = list(dict.fromkeys(loop.key for loop in reversed(records)))[:IDS_SHOWN]
         hint = f"the newest are of {', '.join(runs)}" if runs else "start one with `ringraft loop start`"
+        if seeds := _seeds_of(of_game, run):
+            hint = f"add --all-seeds for its seeds, or name one: {', '.join(seeds[:IDS_SHOWN])}"
         raise Problem("not_found", f"there is no loop of the run {given}; {hint}")
     return word
+
+
+def _seeds_of(of_game: list[LoopRecord], run: RunName) -> list[str]:
+    """Return the runs that ``loop start --seeds`` has made from this one's name."""
+    seeds = (loop for loop in of_game if seed_number(loop.experiment))
+    return sorted({loop.key for loop in seeds if without_seed(loop.experiment) == (run.name or UNNAMED)})
 
 
 def unfinished_runs(tables: Tables, record: LoopRecord) -> list[str]:

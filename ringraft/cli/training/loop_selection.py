@@ -1,27 +1,33 @@
 """Which loops a command stands for when it takes several. ``several_loops`` acts on them.
 
-A selector is an option that widens the command's run, as ``--all-variants`` widens it to the game's other variants.
+A selector is an option that widens the command's run, to the game's other variants or to the run's seeds.
 Each is a field of ``Selection``, whose methods hold all that differs between selectors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.run_name import RunName
+from ringraft.base.run_name import UNNAMED, RunName, seed_number, with_seed, without_seed
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.client.training import Games
+from ringraft.cli.support.output import options
+from ringraft.client.training import Datasets, Games
 
 if TYPE_CHECKING:
     from ringraft.client import Client
 
 START_HELP = "Start one on each board with each number of players. A board as GAME, or num_players, narrows that."
 SELECT_HELP = "Take this run's loop on each board with each number of players. A board as GAME narrows that."
+SEEDS_MAX = 24
+"""Two groups of this size fit into one comparison."""
+SEEDS_HELP = "Start the runs NAME-seed1 to NAME-seedN, each with its own seed. Those that exist stay as they are."
+CONTINUE_SEEDS_HELP = "Continue each run that --seeds has started."
+SELECT_SEEDS_HELP = "Take the loop of each run that start --seeds has made from this name."
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,41 +35,104 @@ class Selection:
     """The selectors that a command was given."""
 
     all_variants: bool = False
+    all_seeds: bool = False
+    """Whether it takes the runs that ``--seeds`` has made from the name, in place of the run itself."""
+    seeds: int = 0
+    """For a start: the number of such runs that are to exist."""
 
     @classmethod
     def widest(cls, run: RunName) -> tuple[Selection, RunName]:
         """Return the selection and the argument that cover a loop's run and all runs that can start with it."""
-        return cls(all_variants=True), RunName(_game_of(run.game), run.name)
+        is_seed = seed_number(run.name) is not None
+        return cls(all_variants=True, all_seeds=is_seed), RunName(_game_of(run.game), _stem(run.name))
 
     @property
     def is_several(self) -> bool:
-        return self.all_variants
+        return self.all_variants or self.takes_seeds
+
+    @property
+    def takes_seeds(self) -> bool:
+        return self.all_seeds or self.seeds > 0
 
     def words(self, argument: RunName) -> str:
         """Return the selection as it is typed after a command."""
-        return f"{argument.run} --all-variants"
+        options = {"--all-variants": self.all_variants, "--all-seeds": self.takes_seeds}
+        return " ".join([argument.run, *(option for option, is_given in options.items() if is_given)])
 
     def covers(self, argument: RunName, run: RunName) -> bool:
         """Return whether it takes the loop of ``run``, which has a whole variant as its game."""
-        return run.name == argument.name and _names_variant(argument.game, run.game)
+        is_named = run.name == argument.name
+        if self.takes_seeds:
+            is_named = seed_number(run.name) is not None and _stem(run.name) == _stem(argument.name)
+        return is_named and _names_variant(argument.game, run.game)
 
-    async def requests(self, client: Client, body: Mapping[str, Any]) -> dict[RunName, dict[str, Any]]:
-        """Return a copy of a start's request for each run that it covers. Raises CommandFailed, UsageError."""
-        requests = await _requests_by_variant(client, body)
-        return {RunName(variant, body.get("name") or None): request for variant, request in requests.items()}
+    def check_variants(self, argument: RunName, runs: Iterable[RunName]) -> None:
+        """Raise UsageError if the covered runs are of several variants, although only one was asked for."""
+        variants = sorted({run.game for run in runs})
+        if len(variants) > 1 and not self.all_variants:
+            fix = f"write one, as in {RunName(variants[0], argument.name)}, or add --all-variants"
+            raise click.UsageError(f"{argument.run} has seeds in {', '.join(variants)}; {fix}")
+
+    async def requests(
+        self, client: Client, body: Mapping[str, Any], earlier: Collection[RunName] = ()
+    ) -> dict[RunName, dict[str, Any]]:
+        """Return a copy of a start's request for each run that it covers. Raises CommandFailed, UsageError.
+
+        ``earlier`` are the covered runs that have had a loop.
+        """
+        name = body.get("name") or None
+        if self.seeds and seed_number(name) is not None:
+            raise click.UsageError(f"{name} is the name of one seed; with --seeds, leave out its ending")
+        if self.all_variants:
+            by_variant = await _requests_by_variant(client, body)
+        elif self.all_seeds:
+            by_variant = {run.game: {**body, "board_type": run.game} for run in earlier}
+        else:
+            by_variant = {(await Datasets(client).get(argument_of(body).game))["config"]: dict(body)}
+        requests = {}
+        for variant, request in by_variant.items():
+            if not self.takes_seeds:
+                requests[RunName(variant, name)] = request
+            numbers = [seed_number(run.name) or 0 for run in earlier if run.game == variant and self.all_seeds]
+            for number in sorted(numbers) or range(1, self.seeds + 1):
+                own = _of_seed(request, number)
+                requests[RunName(variant, own["name"])] = own
+        return requests
 
 
 def selecting(*, starts: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return a decorator that gives a command the selectors' options, which it receives as ``selection``."""
+    selectors = [
+        click.option("--all-variants", is_flag=True, help=START_HELP if starts else SELECT_HELP),
+        click.option("--all-seeds", is_flag=True, help=CONTINUE_SEEDS_HELP if starts else SELECT_SEEDS_HELP),
+    ]
+    if starts:
+        selectors.insert(1, click.option("--seeds", type=click.IntRange(1, SEEDS_MAX), metavar="N", help=SEEDS_HELP))
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
-        def with_selection(all_variants: bool, **given: Any) -> Any:
-            return function(selection=Selection(all_variants), **given)
+        def with_selection(all_variants: bool, all_seeds: bool, seeds: int | None = None, **given: Any) -> Any:
+            if seeds and all_seeds:
+                raise click.UsageError("--seeds starts new runs, and --all-seeds continues earlier ones; give one")
+            return function(selection=Selection(all_variants, all_seeds, seeds or 0), **given)
 
-        return click.option("--all-variants", is_flag=True, help=START_HELP if starts else SELECT_HELP)(with_selection)
+        return options(selectors)(with_selection)
 
     return decorate
+
+
+def _stem(name: str | None) -> str | None:
+    """Return a run's name without the ending of a seed."""
+    stem = without_seed(name or UNNAMED)
+    return None if stem == UNNAMED else stem
+
+
+def _of_seed(request: Mapping[str, Any], number: int) -> dict[str, Any]:
+    """Return the request of one seed. Without ``seed``, each loop derives its own from its id."""
+    own = {**request, "name": with_seed(_stem(request.get("name")), number)}
+    if type(own.get("seed")) is int:
+        own["seed"] += number - 1
+    return own
 
 
 def argument_of(body: Mapping[str, Any]) -> RunName:

@@ -346,7 +346,7 @@ ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
 {ABOUT_RUNS}
 
 A loop advances a run. The commands act on the run's unfinished loop, or else on its newest, and take a loop's id too.
-With --all-variants they act on that run of each variant.
+With --all-variants they act on that run of each variant, and with --all-seeds on each of its seeds.
 
 If a loop fails, "loop status" says why: fix the cause, send changed code with "game add", and use "loop resume". If its
 models got worse, use "loop recover"."""

@@ -35,6 +35,7 @@ LOOPS_READ = 200
 PAUSE_PER_LOOP_S = 0.1
 """Each further loop delays the polls of ``--wait`` by this, so that many loops send no flood of requests."""
 NOTE_DEADLINE_S = 3.0
+SEED_EXISTS = "each existed already, and keeps its settings and its length; --all-seeds continues ended runs"
 
 Row = dict[str, Any]
 
@@ -71,8 +72,15 @@ def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Acti
 
 
 async def start(client: Client, kind: Kind, selection: Selection, body: dict[str, Any], *, wait: bool) -> int:
-    """Start a loop for each run of the selection, and return the exit code."""
-    requests = await selection.requests(client, body)
+    """Start a loop for each run of the selection, and return the exit code.
+
+    ``--seeds`` leaves the runs that have had a loop as they are, so that it can be repeated, also with a higher number.
+    """
+    earlier: dict[RunName, Report] = {}
+    if selection.takes_seeds:
+        read = _selected if selection.all_seeds else _covered
+        earlier = await read(client, selection, argument_of(body), consistency="linearizable")
+    requests = await selection.requests(client, body, earlier)
     rows: list[Row] = []
     errors: list[ClientError] = []
     try:
@@ -81,6 +89,10 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
             # The state stays unknown if the command is interrupted during the request.
             row: Row = {"variant": run.game, "run": run.run, "id": None, "state": "unknown", "error": None}
             rows.append(row)
+            if selection.seeds and run in earlier:
+                row |= {"id": earlier[run]["id"], "state": earlier[run]["state"]}
+                warnings[run.run] = [SEED_EXISTS]
+                continue
             try:
                 started = await Loops(client).start(request)
             except ClientError as error:
@@ -98,14 +110,15 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
     except BaseException:
         _note_unfinished(rows, selection.words(argument_of(body)))
         raise
-    columns: dict[str, Cell] = {"ID": "id", "!VARIANT": "variant", "STATE": "state"}
+    place: dict[str, Cell] = {"!RUN": "run"} if selection.takes_seeds else {"!VARIANT": "variant"}
+    columns: dict[str, Cell] = {"ID": "id", **place, "STATE": "state"}
     if wait:
         columns["!STRONGER"] = _verdict_cell
     render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
     _note_unfinished([row for row in rows if row["state"] == "unknown"], selection.words(argument_of(body)))
     if errors:
         return _exit_code(errors, len(rows))
-    return ExitCode.OK if all(row["state"] in ("started", "done") for row in rows) else ExitCode.WORK_FAILED
+    return ExitCode.WORK_FAILED if any(row["state"] in ("failed", "cancelled") for row in rows) else ExitCode.OK
 
 
 async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientError]:
@@ -129,7 +142,8 @@ async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientE
 
     for row in rows:
         if row["id"] is not None:
-            echo_err(f"{row['run']}: started {row['id']}, waiting")
+            verb = "started" if row["state"] == "started" else "found"
+            echo_err(f"{row['run']}: {verb} {row['id']}, waiting")
         elif row["state"] == "refused":
             echo_err(f"{row['run']} was not started: {row['error']}")
     with plans.progress_bars() as bar:
@@ -139,7 +153,7 @@ async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientE
 
 def _note_unfinished(rows: Sequence[Row], selected: str) -> None:
     """Say which loops go on after the command, and how to end them."""
-    lines = [f"{row['run']} ({row['id']})" for row in rows if row["state"] == "started"]
+    lines = [f"{row['run']} ({row['id']})" for row in rows if row["state"] in ("started", "running", "paused")]
     lines += [f"{row['run']} (its state is unknown)" for row in rows if row["state"] == "unknown"]
     if lines:
         lines += [f"to see them: ringraft loop status {selected}", f"to end them: ringraft loop cancel {selected}"]
@@ -233,7 +247,16 @@ async def _selected(
         unfinished = [run.run for run, loop in loops.items() if _is_unfinished(loop["state"])]
         hint = f"the unfinished loops are of {_first_few(unfinished)}" if unfinished else "see ringraft loop list"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{selection.words(argument)} selects no loop; {hint}")
+    selection.check_variants(argument, selected)
     return selected
+
+
+async def _covered(
+    client: Client, selection: Selection, argument: RunName, *, consistency: str | None = None
+) -> dict[RunName, Report]:
+    """Return the current loop of each run in the selection, which may have none."""
+    loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
+    return {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
 
 
 def _current_by_run(loops: Iterable[Report]) -> dict[RunName, Report]:
