@@ -93,8 +93,10 @@ function groupsTable(groups, experiments) {
     estimate
       ? [h("b", format(estimate.value)), muted(` (${format(estimate.low)} to ${format(estimate.high)})`)]
       : muted(NONE);
-  const name = (group) => h("span.beside", swatch(experiments.find((one) => one.group === group.name)), label(group.name));
-  const differs = (group) => Object.entries(group.differs).map(([key, value]) => h("div", h("code", key), " ", valueText(value)));
+  const name = (group) =>
+    h("span.beside", swatch(experiments.find((one) => one.group === group.name)), label(group.name));
+  const differs = (group) =>
+    Object.entries(group.differs).map(([key, value]) => h("div", h("code", key), " ", valueText(value)));
   return table(
     "Groups of runs that differ only in their seed",
     [

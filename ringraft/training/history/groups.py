@@ -312,7 +312,8 @@ def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
         sentences.append(f"This compares {lengths}; for equal lengths, give `elo compare` --generation {shortest}.")
     for group in tested:
         last = min((result.entry.row for result in group.results), key=lambda row: row["generations"])
-        if last["generations"] == group.length < max(result.entry.row["generations"] for result in group.results):
+        longest = max(result.entry.row["generations"] for result in group.results)
+        if last["generations"] == group.length and longest > last["generations"]:
             sentences.append(f"{group.name} counts up to generation {group.length}, the last of {label(last['name'])}.")
     for group in groups:
         if len(group.entries) > 1:
