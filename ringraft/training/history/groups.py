@@ -315,6 +315,11 @@ def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
         longest = max(result.entry.row["generations"] for result in group.results)
         if last["generations"] == group.length and longest > last["generations"]:
             sentences.append(f"{group.name} counts up to generation {group.length}, the last of {label(last['name'])}.")
+    if alike := [group.name for group in tested if len({result.agent for result in group.results}) == 1]:
+        sentences.append(
+            f"All seeds of {' and of '.join(alike)} have the same model file. "
+            "If they should differ, check that self-play and training use {seed}."
+        )
     for group in groups:
         if len(group.entries) > 1:
             sentences += [f"Left out: {label(name)} {why}." for name, why in group.left_out.items()]

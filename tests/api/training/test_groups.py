@@ -114,6 +114,23 @@ async def test_a_group_is_as_long_as_its_shortest_run_and_counts_each_seed_once(
     assert [group["generation"] for group in groups.values()] == [2, 2] and "--generation" not in verdict["warning"]
 
 
+async def test_seeds_that_arrive_at_one_file_keep_the_error_of_its_rating(lab):
+    report = lab.report
+
+    async def report_one_model_a_setting(item):
+        body = await report(item)
+        if item["work_type"] == "training":
+            body["result"]["model"] = str(item["config"].get("params", {}).get("rate", 1)) * 64
+        return body
+
+    lab.report = report_one_model_a_setting
+    await lab.train_seeds("fast", (501, 501), **FAST)
+    await lab.train_seeds("slow", (500, 500))
+    groups, verdict = await lab.compare()
+    assert groups["slow"]["difference"]["value"] < 0 < groups["slow"]["difference"]["high"]
+    assert verdict["state"] == "unclear" and verdict["warning"] == Naming("same model file", "{seed}")
+
+
 async def test_groups_whose_matches_differ_get_no_verdict(tmp_path):
     async with open_lab(tmp_path, match='{command: [match, "{candidate}", "{opponent}", "{params.rate}"]}') as lab:
         await lab.train_seeds("fast", (900, 901), **FAST)
