@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from typing import Final
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Any, Final
 
+from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
@@ -13,6 +14,8 @@ from ringraft.client.records import FINAL
 
 LONG_POLL_S: Final = 10.0
 POLL_S: Final = 0.5
+ATTEMPTS_READ_MAX: Final = 5
+"""The most logs that are searched for what an item's program got."""
 
 
 def selection(attempt: int | None, rank: int) -> dict[str, int]:
@@ -27,6 +30,26 @@ async def read_log(client: Client, work_id: str, attempt: int | None = None, ran
     """Return the stored output of one attempt, by default the newest."""
     answer = await client.request("GET", f"/work/item/{work_id}/log", params=selection(attempt, rank))
     return answer.content.decode(errors="replace")
+
+
+async def read_invocation(
+    client: Client, work_id: str, attempts: Sequence[Mapping[str, Any]]
+) -> tuple[Mapping[str, Any], Invocation] | None:
+    """Return one of ``attempts`` and what its program got, or None if no log says that.
+
+    It is the attempt that completed the item, or else the newest whose program was started.
+    """
+    completed = [attempt for attempt in attempts if attempt["outcome"] == "completed"]
+    for attempt in reversed(completed or attempts[-ATTEMPTS_READ_MAX:]):
+        try:
+            log = await read_log(client, work_id, attempt["attempt"])
+        except ApiError as error:
+            if error.code != "not_found":
+                raise
+            log = ""
+        if (invocation := parse(log)) is not None:
+            return attempt, invocation
+    return None
 
 
 async def follow_log(

@@ -37,6 +37,8 @@ class Command:
     """For a warm executor: the fields to add to the item's line."""
     inputs: Inputs = field(default_factory=dict)
     """What the command should open."""
+    seed: int | None = None
+    """The ``{seed}`` in its arguments or its request, for the log."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -168,10 +168,17 @@ def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
         print_fields({**rest, "error": item["error"]}.items(), whole=True)
         if item["state"] == "FAILED":
             echo_err(f"to see its output: ringraft work logs {item['work_id']}")
+            if can_reproduce(item):
+                echo_err(f"to run it on this machine: ringraft work reproduce {item['work_id']}")
     else:
         results = map(_shown_result, found)
         rows = ((*_row(one), result and as_text(result)) for one, result in zip(found, results, strict=True))
         print_table((*COLUMNS, "RESULT~"), rows)
+
+
+def can_reproduce(item: Item) -> bool:
+    """Return whether the item runs uploaded code on one machine, so that ``work reproduce`` is worth suggesting."""
+    return bool(item.get("game") or item.get("runs_code")) and not item.get("gang")
 
 
 def _shown_result(item: Item) -> Any:

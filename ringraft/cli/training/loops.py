@@ -305,6 +305,7 @@ def _summary(report: Report) -> list[str]:
         lines += _download_lines(report)
     if report.get("failed_item"):
         lines.append(f"See why: ringraft work logs {report['failed_item']}")
+        lines.append(f"Run it on this machine: ringraft work reproduce {report['failed_item']}")
         lines.append(f"After the fix: ringraft loop resume {report.get('config') or report['id']}")
         if best and not history and ".play." in report["failed_item"]:
             lines.append("If the game cannot load that model, start a loop with model=null to replace it.")

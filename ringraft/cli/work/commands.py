@@ -43,6 +43,8 @@ from ringraft.cli.work.add import add
 from ringraft.cli.work.compare import compare, render_outcomes
 from ringraft.cli.work.metrics import metrics
 from ringraft.cli.work.output import logs
+from ringraft.cli.work.program import program_fields, with_program
+from ringraft.cli.work.reproduce import reproduce
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
@@ -54,8 +56,8 @@ READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 
 
 SECTIONS = {
-    "Items": ("add", "list", "show", "logs", "metrics", "compare", "why", "wait", "watch", "download", "cancel",
-              "retry", "priority"),
+    "Items": ("add", "list", "show", "logs", "metrics", "compare", "why", "wait", "watch", "download",
+              "reproduce", "cancel", "retry", "priority"),
     "Queue": ("pause", "resume", "weights", "limits", "shares", "quarantine", "unquarantine", "local", "reset"),
 }  # fmt: skip
 
@@ -76,6 +78,7 @@ def work() -> None:
 work.add_command(add)
 work.add_command(logs)
 work.add_command(metrics)
+work.add_command(reproduce)
 work.add_command(compare)
 work.add_command(transfer.download)
 work.add_command(policy.pause)
@@ -176,17 +179,21 @@ async def _with_archived(
 async def show(target: Target, work_id: str) -> None:
     """Show an item, its result and its attempts.
 
+    "command" and "seed" are what its program really got, which its config does not say.
     For its output, use "work logs"; for its loss curves, "work metrics".
 
     \b
     Examples:
       ringraft work show 7f3a
     """
-    render(await items.read(target.client, work_id), _print_item)
+    render(await with_program(target.client, await items.read(target.client, work_id)), _print_item)
 
 
 def _print_item(item: items.Item) -> None:
     print_fields(_fields(item))
+    if program := program_fields(item):
+        echo()
+        print_fields(program, whole=True)
     if item.get("history"):
         rows = (
             (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h.get("reason"))
@@ -207,7 +214,7 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     if item.get("started_at"):
         end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
         yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
-    omitted = {*first, "attempt", "max_attempts", "history", "waiting"}
+    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program"}
     if not item.get("depends_on"):
         omitted.add("on_dependency_failure")
     for name, value in item.items():
@@ -363,6 +370,8 @@ async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, y
 @cluster_command
 async def retry(target: Target, work_ids: tuple[str, ...], group: str | None) -> None:
     """Requeue failed or cancelled items with new attempts.
+
+    To run an item on this machine instead, use "work reproduce".
 
     \b
     Examples:

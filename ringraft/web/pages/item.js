@@ -7,6 +7,7 @@ import { affected, applyToRows } from "../bulk.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { bytes, cause, count, dateTime, duration, NONE, plural, someOf, words } from "../format.js";
+import { commandLine, loadInvocation } from "../invocation.js";
 import { metricPlots, scaleControls } from "../metrics.js";
 import "../output.js";
 import { session } from "../session.js";
@@ -57,7 +58,8 @@ export async function load({ path: [, id] }) {
       })),
     ),
   ]);
-  return { item, why, attempts: attempts?.items ?? [], metrics, dependencies };
+  const invocation = await loadInvocation(item, attempts?.items ?? []);
+  return { item, why, attempts: attempts?.items ?? [], metrics, dependencies, invocation };
 }
 
 export function view(data, { path: [, id], params }) {
@@ -68,7 +70,7 @@ export function view(data, { path: [, id], params }) {
       empty(`There is no item ${id}`, h("a", { href: href("work", { q: id }) }, "Search for similar ids")),
     );
   }
-  const { item, why, attempts, metrics, dependencies } = data;
+  const { item, why, attempts, metrics, dependencies, invocation } = data;
   const plots = metricPlots(metrics, params);
   return [
     header(item),
@@ -88,7 +90,7 @@ export function view(data, { path: [, id], params }) {
       ),
       h(
         "div.stack",
-        detailsCard(item, attempts),
+        detailsCard(item, attempts, invocation),
         Array.isArray(item.artifacts) && item.artifacts.length > 0 && artifactsCard(item),
         Array.isArray(item.partial_artifacts) && artifactsCard({ ...item, artifacts: item.partial_artifacts }, "Files of failed attempts"),
         dependencies.length > 0 && dependenciesCard(item, dependencies),
@@ -209,15 +211,19 @@ function attemptsCard(attempts) {
   );
 }
 
-function detailsCard(item, attempts) {
+function detailsCard(item, attempts, invocation) {
   const nodeId = item.lease?.node_id ?? (isFinal(item.state) && attempts.at(-1)?.node_id);
   const time = (at) => at && dateTime(at);
+  const line = Array.isArray(item.config.command) ? commandLine(item.config) : invocation.command;
+  const canReproduce = item.state === "FAILED" && (item.game || item.runs_code) && !item.gang;
   return card(
     "Details",
     { id: "details" },
     facts(
       ["Type", h("a", { href: href("work", { work_type: item.work_type }) }, item.work_type)],
-      ["Command", Array.isArray(item.config.command) && h("code", commandLine(item.config))],
+      ["Command", line && h("code", line)],
+      ["Request", invocation.request && h("code", invocation.request)],
+      ["Program's seed", invocation.seed],
       ["Node", nodeId && nodeLink(nodeId)],
       [
         "Gang",
@@ -240,6 +246,7 @@ function detailsCard(item, attempts) {
       ["Never on", item.excluded_nodes.join(", ")],
       ["Unique key", item.unique_key],
     ),
+    canReproduce && h("div.footer", command(`ringraft work reproduce ${item.work_id}`)),
   );
 }
 
@@ -284,10 +291,4 @@ function dependenciesCard(item, dependencies) {
     ),
     h("div.footer", muted(`If one of them fails, this item ${rule}.`)),
   );
-}
-
-/** The item's command with the values of its array row filled in. Other placeholders, such as {out}, stay. */
-function commandLine(config) {
-  const values = new Map(Object.entries({ index: config.index, ...config.values }));
-  return config.command.join(" ").replace(/(?<!\$)\{([^{}]+)\}/g, (whole, name) => values.get(name) ?? whole);
 }

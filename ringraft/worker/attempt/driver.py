@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base import invocation
 from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.base.item_fields import GRACE_DEFAULT_S
@@ -26,6 +27,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
+from ringraft.worker.attempt.given import Given
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
@@ -61,7 +63,7 @@ from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
-from ringraft.worker.files.window import Windows, why_empty
+from ringraft.worker.files.window import Windows, why_empty, with_window
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
@@ -178,6 +180,7 @@ class Attempt:
         self._waiting: Waiting | None = None
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
+        self._given = Given()
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
         self._has_lost_lease = False
@@ -454,6 +457,7 @@ class Attempt:
         self._resolved = Resolved(item.get("config") or {})
         if executor.resolve is not None:
             self._resolved = await executor.resolve(services.cluster, item)
+            self._given.note_config(item["config"], self._resolved.config)
             self._item = item = {**item, "config": dict(self._resolved.config)}
         if self._resolved.completion is not None:
             return Outcome("complete", self._resolved.completion)
@@ -493,6 +497,7 @@ class Attempt:
         missing = await staging.fetch(files, note, find_gone)
         if missing and not self._executor.can_do_without(self._resolved.config, missing):
             raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
+        self._given.missing += missing
         for name in missing:
             note(f"continuing without file {name}")
             message = "continuing without an input file action=file_lacks work_id=%s sha256=%s"
@@ -511,22 +516,23 @@ class Attempt:
 
     async def _stage_window(self) -> None:
         item, context = self._item, self._context
+        listing = await self._services.windows.read(item["game_dataset"])
         missing = await self._services.windows.stage(
-            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report()
+            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report(), listing
         )
+        self._given.positions = listing.positions
+        self._given.missing += missing
         if (variable := self._executor.window_variable) is not None:
             path = str(self.directory.absolute() / WINDOW_FILE)
             self._context = replace(context, variables={**context.variables, variable: path})
         else:
-            config = {**item["config"], "files_missing": missing}
-            if item["game_dataset"].get("is_default_window"):
-                config["is_default_window"] = True
-            self._item = {**item, "config": config}
+            self._item = with_window(item, missing)
 
     async def _restore_trainer_state(self) -> None:
         item, states = self._item, self._services.trainer_states
         key = item["game_dataset"]["dataset"]
         self._trainer_state = await states.restore(key, self._context.user, self._log.note, self._until_report())
+        self._given.state = [] if self._trainer_state.packed is None else self._trainer_state.packed.files
         self._item = {**item, "config": {**item["config"], "state": str(self._trainer_state.directory)}}
         if self._context.checks_inputs and not await states.has_new_games(self._trainer_state, item):
             self._services.input_checks.end(self.token)
@@ -540,10 +546,20 @@ class Attempt:
 
     async def _spawn(self) -> None:
         self._services.staging.release_fetched()
+        self._announce_inputs()
         program = Program(self._executor, self._item, self._context, self._log, self._gpus)
         self._services.gpus.begin_program(self.token, self._gpus)
         self._spawned_wall_s = time.time()
         self._process = await program.start(self._services.processes, self._resolved.surroundings)
+
+    def _announce_inputs(self) -> None:
+        """Note in the log what the item does not say. That of any other program has only the program's output."""
+        inputs = self._given.as_json()
+        if self._executor.runs_game_bundle:
+            inputs = {"version": self._item["game"].get("version"), **inputs}
+            self._context = replace(self._context, logs_commands=True)
+        if inputs and (self._executor.runs_game_bundle or self._executor.resolve is not None):
+            self._log.announce(invocation.inputs_line(inputs))
 
     async def _wait_for_exit(self) -> Exited:
         process, checkpoints, context = self._process, self._checkpoints, self._context

@@ -18,9 +18,9 @@ import tarfile
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
@@ -64,6 +64,22 @@ Files = Sequence[tuple[str, int]]
 """(SHA-256, time of play in ms), oldest first."""
 
 
+class Listing(NamedTuple):
+    """The files of a window."""
+
+    files: Files
+    positions: Sequence[int]
+    """The positions of its items in the dataset. Voters of release 0.3 give none."""
+
+
+def with_window(item: Mapping[str, Any], missing: Sequence[str]) -> dict[str, Any]:
+    """Return a training whose config has what a plan must know of the window that was staged for it."""
+    config = {**item["config"], "files_missing": missing}
+    if item["game_dataset"].get("is_default_window"):
+        config["is_default_window"] = True
+    return {**item, "config": config}
+
+
 def why_empty(item: Mapping[str, Any]) -> str | None:
     """The error of a training whose config lists the files of its window, if there are none."""
     dataset = item.get("game_dataset") or {}
@@ -94,14 +110,15 @@ class Windows:
 
     async def stage(
         self, dataset: Mapping[str, Any], run: Path, user: User | None, note: Callable[[str], None],
-        until: contextlib.ExitStack,
+        until: contextlib.ExitStack, listing: Listing | None = None,
     ) -> list[str]:  # fmt: skip
         """Write the paths of an item's window to ``run/WINDOW_FILE``. They stay valid until ``until`` closes.
 
-        ``dataset`` is the item's ``game_dataset``. Returns the files that no node has. Raises ArgumentError,
-        ClientError, TransferFailed, StoreError, OSError.
+        ``dataset`` is the item's ``game_dataset``. Without ``listing``, the window is read now. Returns the files that
+        no node has. Raises ArgumentError, ClientError, TransferFailed, StoreError, OSError.
         """
-        key, files = dataset["dataset"], await self._read(dataset)
+        key = dataset["dataset"]
+        files, _ = listing or await self.read(dataset)
         if not files:
             raise ArgumentError(NO_GAMES.format(key))
         self._running[key].append(files[0][1])
@@ -196,14 +213,24 @@ class Windows:
         with self._evicting:  # From here on, ``release`` sees that this training runs.
             return _prune(self._staging.files.store, directory, oldest_ms, in_use, user)
 
-    async def _read(self, dataset: Mapping[str, Any]) -> Files:
-        """The window's files. One that several items have produced counts as of the first."""
+    async def read(self, dataset: Mapping[str, Any], only: Container[int] | None = None) -> Listing:
+        """Return the window's files. Raises ArgumentError, ClientError.
+
+        With ``only``, it has the items at these positions, whether they are excluded or not.
+        A file that several items have produced counts as of the first.
+        """
         times: dict[str, int] = {}
-        async for page in self._pages(dataset):
+        positions = []
+        options = {} if only is None else {"excluded": "true"}
+        async for page in self._pages(dataset, **options):
             for item in page["items"]:
+                if only is not None and item.get("position") not in only:
+                    continue
+                if "position" in item:
+                    positions.append(item["position"])
                 for time_ms, file in enumerate(item["files"], item["time_ms"]):
                     times.setdefault(file["sha256"], time_ms)
-        return list(times.items())
+        return Listing(list(times.items()), positions)
 
     async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""

@@ -26,9 +26,12 @@ WARM_IDLE_S: Final = 86_400.0
 class Slot:
     """Runs items of one work type in turn. A warm process stays between them, until ``close``."""
 
-    def __init__(self, work_type: str, gpus: tuple[str, ...] | None) -> None:
-        """An item gets as many of ``gpus`` as it asks for. With None, it sees all GPUs if it asks for any."""
-        self._executor = stage.with_stage(Executor(work_type))
+    def __init__(self, work_type: str, gpus: tuple[str, ...] | None, executor: Executor | None = None) -> None:
+        """An item gets as many of ``gpus`` as it asks for. With None, it sees all GPUs if it asks for any.
+
+        Without ``executor``, an item runs the stage of its bundle.
+        """
+        self._executor = executor or stage.with_stage(Executor(work_type))
         self._gpus = gpus
         self._pool = WarmPool(Gpus((), ()), slots=1, idle_s=WARM_IDLE_S)
         self._launcher = Launcher()
@@ -44,7 +47,7 @@ class Slot:
         try:
             await program.start(self._pool)
             if await program.wait_for(timeout_s) is None:
-                name = STAGE_NAMES[item["work_type"]]
+                name = STAGE_NAMES.get(item["work_type"], "the command")
                 return AttemptFailure(f"{name} ran longer than its timeout_s of {timeout_s:g}", True)
             return program.ending()
         finally:

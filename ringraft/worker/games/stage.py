@@ -275,7 +275,10 @@ class _Item:
             request |= {"params": {**self.game.params, **overrides}, "output_dir": str(out)}
         else:
             variables["RINGRAFT_OUTPUT_DIR"] = str(out)
-        output = yield Command(self.name, arguments, variables, request, self.inputs)
+        seed = None
+        if self.stage.warm or "seed" in self.stage.placeholders:
+            seed = int(str(values.get("seed", self.seed)))
+        output = yield Command(self.name, arguments, variables, request, self.inputs, seed)
         self.opened.update(output.opened)
         return Run(self.name, self.task.directory, out, result_file, output)
 

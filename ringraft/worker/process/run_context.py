@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -22,6 +22,17 @@ SCRATCH_DIRECTORY: Final = "work"
 COLLECTED_DIRECTORY: Final = "out"
 INPUTS_DIRECTORY: Final = "inputs"
 TEMPORARY_DIRECTORY: Final = "tmp"
+
+
+@dataclass(slots=True)
+class Recording:
+    """The last process that an attempt has started, so that a user can start it again."""
+
+    arguments: Sequence[str] = ()
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    directory: Path | None = None
+    request: bytes | None = None
+    """The last line that it got, if it is warm."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +69,10 @@ class RunContext:
     unenforced_limits: str | None = None
     """The limits that were set for items and need ``groups``, with the reason why there are none."""
     directories: Directories = field(default_factory=Directories)
+    logs_commands: bool = False
+    """Whether each command of the plan is noted in the log, as ``base/invocation.py`` describes."""
+    recording: Recording | None = None
+    """If set, it is filled in, and a warm process leaves its directory behind."""
 
     @property
     def checkpoint_dir(self) -> Path:

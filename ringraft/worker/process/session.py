@@ -100,6 +100,9 @@ class Session:
                         os.fchown(descriptor, context.user.uid, context.user.gid)
                 group = session._group = context.groups.make(context.run.name) if context.groups is not None else None
                 session._link = make_short_link(context.run, context.launcher.link_prefix)
+                if (recording := context.recording) is not None:
+                    recording.arguments, recording.directory = arguments, context.scratch
+                    recording.variables = variables(context, None)  # The short link ends with the process.
                 session.child = await context.launcher.spawn(
                     arguments,
                     variables(context, session._link),
@@ -134,6 +137,8 @@ class Session:
         assert self._requests is not None
         self.log, self.has_printed, self.output_bytes = log, False, 0
         self._items += 1
+        if self._context.recording is not None:
+            self._context.recording.request = line
         self._requests.send(line)
 
     def take_answers(self) -> list[dict[str, Any]]:

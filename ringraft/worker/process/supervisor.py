@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from ringraft.base import invocation
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, WrongResult, raised
 from ringraft.data.store import StoreError
 from ringraft.state.training.results import DIVERGED
@@ -187,6 +188,8 @@ class Program:
     async def _launch(self) -> None:
         """Start the current command, or send the item to the warm process that runs it. Raises OSError."""
         executor, command, warm = self._executor, self._command, self._warm
+        if command is not None and self.context.logs_commands:
+            self._log.announce(invocation.command_lines(command.arguments, command.seed, command.request))
         if command is not None and self.context.checks_inputs:
             await self._as_user(self._watcher().watch, command.inputs, self.context.run)
         elif command is not None and warm is not None:

@@ -86,6 +86,8 @@ class Warm:
             await self.session.end()
         if self.opened.is_watching:
             await asyncio.to_thread(self.opened.close)
+        if self.context.recording is not None:
+            return
         for directory in filter(None, (self.context.run, self.spare)):
             await asyncio.to_thread(remove_tree, directory)
 

@@ -37,6 +37,7 @@ class ItemLog:
         self._file: BinaryIO | None = None
         self._size = 0
         self._tail = b""
+        self._is_in_line = False
 
     def __enter__(self) -> ItemLog:
         return self
@@ -57,8 +58,12 @@ class ItemLog:
     def _append(self, data: bytes) -> None:
         if not data:
             return
-        self.copy(data)
         self._tail = (self._tail + data)[-TAIL_BYTES:]
+        self._store(data)
+
+    def _store(self, data: bytes) -> None:
+        self.copy(data)
+        self._is_in_line = not data.endswith(b"\n")
         with contextlib.suppress(OSError):  # On a full disk the cluster still gets the output, and the attempt goes on.
             if self._file is None:
                 self._file = self.path.open("w+b", buffering=0)
@@ -70,6 +75,11 @@ class ItemLog:
         """Append a message from the worker."""
         self.on_note(text)
         self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
+
+    def announce(self, text: str) -> None:
+        """Append lines about the program's start. ``tail`` leaves them out, because it is searched for causes."""
+        start = "\n" if self._is_in_line else ""
+        self._store(f"{start}{self.redactor.text(text)}\n".encode(errors="replace"))
 
     def tail(self) -> str:
         """The last ``TAIL_BYTES`` of the output, without terminal codes."""

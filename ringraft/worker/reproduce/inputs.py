@@ -1,0 +1,133 @@
+"""Finds the config, the games and the trainer's state that an attempt got.
+
+The attempt's log has them. Without that, only what is certain is used: nothing is replaced by today's value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.base.endings import ArgumentError
+from ringraft.client import ApiError, Client, Queue
+from ringraft.client.output import read_invocation
+from ringraft.games.manifest import TOTALS
+from ringraft.worker.attempt.given import FILLED_FIELDS, Given
+from ringraft.worker.executors import Executor
+from ringraft.worker.files.window import Listing, Windows
+
+NOT_NOTED: Final = "its log has expired, or its worker is older than release 0.7"
+
+
+class Refused(Exception):
+    """The item cannot be run on this machine. The message says why."""
+
+
+class InputsGone(Exception):
+    """Inputs have expired or are unknown. The message names them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Original:
+    """The attempt that is repeated."""
+
+    item: Mapping[str, Any]
+    attempt: Mapping[str, Any] | None
+    """As the API lists it. None if the item has not run, so that it gets the inputs of now."""
+    inputs: Mapping[str, Any] | None
+    """The line of inputs in its log, if that has one."""
+
+    def noted(self, name: str) -> Any:
+        """Return a field of the line of inputs, or None."""
+        return (self.inputs or {}).get(name)
+
+
+async def find_original(client: Client, item: Mapping[str, Any], number: int | None) -> Original:
+    """Return the attempt with this number, by default the one that ``work show`` describes. Raises Refused."""
+    attempts = await Queue(client).attempts(item["work_id"])
+    if number is not None:
+        count, attempts = len(attempts), [attempt for attempt in attempts if attempt["attempt"] == number]
+        if not attempts:
+            raise Refused(f"--attempt is {number}, but the number of its attempts is {count}; see ringraft work show")
+    if not item.get("runs_code") and (noted := await read_invocation(client, item["work_id"], attempts)):
+        return Original(item, noted[0], noted[1].inputs)
+    completed = [attempt for attempt in attempts if attempt["outcome"] == "completed"]
+    return Original(item, next(reversed(completed or attempts), None), None)
+
+
+async def find_config(client: Client, original: Original, executor: Executor) -> dict[str, Any]:
+    """Return the config that the program got. Raises InputsGone, Refused, ClientError."""
+    item = original.item
+    config = item["config"]
+    if original.inputs is not None:
+        filled = original.noted("filled") or {}
+        config = {**config, **{name: filled[name] for name in FILLED_FIELDS if name in filled}}
+        config = {name: value for name, value in config.items() if value is not None or name == "judge"}
+    elif executor.resolve is not None:
+        config = await _resolve_now(client, original, executor)
+    if fault := executor.fault({name: value for name, value in config.items() if name not in TOTALS}):
+        raise Refused(fault)
+    return dict(config)
+
+
+async def _resolve_now(client: Client, original: Original, executor: Executor) -> Mapping[str, Any]:
+    assert executor.resolve is not None
+    item = original.item
+    if item["work_type"] == "tournament" and "seats" not in item["config"]:
+        raise Refused("it plays no game, and only adds a tournament; reproduce one of that tournament's items")
+    if original.attempt is not None and original.attempt["attempt"] == 1:
+        item = {**item, "history": []}
+    try:
+        config = (await executor.resolve(client, item)).config
+    except ArgumentError as error:
+        raise InputsGone(str(error)) from None
+    given = Given()
+    given.note_config(item["config"], config)
+    is_fixed = bool((item.get("game_dataset") or {}).get("window"))
+    defaults = [name for name, value in given.filled.items() if value is not None and not (is_fixed and name in TOTALS)]
+    if defaults and original.attempt is not None:
+        raise InputsGone(f"it is unknown what the worker chose for {', '.join(defaults)}, because {NOT_NOTED}")
+    return config
+
+
+async def find_window(windows: Windows, original: Original) -> Listing:
+    """Return the games that the training got, also those that were excluded since. Raises InputsGone, ClientError."""
+    dataset = original.item["game_dataset"]
+    window = dataset["window"]
+    positions: Sequence[int] | None = None
+    if ranges := original.noted("positions"):
+        if not all(window["first"] <= first <= end <= window["end"] for first, end in ranges):
+            raise InputsGone("a later attempt got another window, and only that one is stored; leave out --attempt")
+        positions = [position for first, end in ranges for position in range(first, end)]
+    elif original.attempt is not None and window["items"] == window["end"] - window["first"]:
+        positions = range(window["first"], window["end"])
+    try:
+        listing = await windows.read(dataset, None if positions is None else frozenset(positions))
+    except ArgumentError as error:
+        raise InputsGone(str(error)) from None
+    if positions is not None and len(listing.positions) != len(positions):
+        unlisted = len(positions) - len(listing.positions)
+        raise InputsGone(f"{dataset['dataset']} no longer lists {unlisted} of the window's {len(positions)} items")
+    if positions is None and original.attempt is not None and len(listing.positions) != window["items"]:
+        raise InputsGone("it is unknown which games the window left out, because the attempt's log does not say")
+    missing = set(original.noted("missing") or ())
+    return listing._replace(files=[file for file in listing.files if file[0] not in missing])
+
+
+async def find_state(client: Client, original: Original) -> Sequence[str]:
+    """Return the files of the trainer's state from before the training. Raises InputsGone, ClientError."""
+    files: Sequence[str] | None = original.noted("state")
+    if files is not None:
+        return files
+    try:
+        state = (await client.get(f"/datasets/{original.item['game_dataset']['dataset']}"))["state"]
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        state = None
+    attempt = original.attempt
+    is_replaced = attempt is not None and state is not None and state["token"] > attempt["token"]
+    if is_replaced or original.item["state"] == "COMPLETED":
+        raise InputsGone(f"it is unknown which trainer's state the training began with, because {NOT_NOTED}")
+    return list(state["files"]) if state else []
