@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from ringraft.base import gitignore
+from ringraft.base import gitignore, mac_files
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
 """The size is limited because every worker downloads every version. Models and data sets belong in input files."""
@@ -138,7 +138,7 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
         raise BundleError(f"{prefix} is more than {DEPTH_MAX} directories deep; list it in .ringraftignore")
     directory = walk.root / prefix
     rules += tuple((prefix, name, _read_rules(path)) for name in IGNORE_FILES if (path := directory / name).is_file())
-    names = sorted(os.listdir(directory))
+    names = mac_files.user_files(directory)
     is_kept = not names
     for name in names:
         path, relative = directory / name, prefix + name
@@ -168,7 +168,7 @@ def _leaf(path: Path, name: str, found: os.stat_result) -> Iterator[tarfile.TarI
     """Yield the tar member for a file or a link. Sockets, pipes and devices are skipped, as in git."""
     if stat.S_ISLNK(found.st_mode):
         link = _member(name, tarfile.SYMTYPE, 0o777)
-        link.linkname = os.path.relpath(os.path.realpath(path), path.parent)
+        link.linkname = mac_files.name_on_linux(path.parent, os.path.relpath(os.path.realpath(path), path.parent))
         yield link
     elif stat.S_ISREG(found.st_mode):
         file = _member(name, tarfile.REGTYPE, _mode(found.st_mode))

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ringraft.base import mac_files
+
 SUFFIX: Final = ".tar"
 ENTRIES_MAX: Final = 100_000
 DEPTH_MAX: Final = 64
@@ -55,7 +57,8 @@ def pack(
 
 def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
     yield name, directory
-    for path in sorted(directory.iterdir()):
+    for entry in mac_files.user_files(directory):
+        path = directory / entry
         if path.is_dir() and not path.is_symlink():
             yield from _walk(path, f"{name}/{path.name}")
         elif path.is_file():

@@ -9,6 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from ringraft.base import mac_files
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 IN_WHEEL: Final = "ringraft_share"
 """The directory to which ``pyproject.toml`` maps them. Inside it, each file has its path in a checkout."""
@@ -39,7 +41,7 @@ def files_of(example: Path) -> list[Path]:
     """Return an example's files, without the bytecode and environments that installing or running it has left."""
     found: list[Path] = []
     for path in sorted(example.iterdir()):
-        if path.is_file():
+        if path.is_file() and not mac_files.is_metadata(path):
             found.append(path)
         elif _is_source_directory(path):
             found += files_of(path)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
+from ringraft.base.mac_files import path_key
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.items import Items
@@ -27,19 +28,23 @@ class _Paths:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._files: set[Path] = set()
-        self._directories: set[Path] = set()
+        self._files: set[str] = set()
+        self._directories: set[str] = set()
 
     def take(self, name: str) -> Path:
         """Reserve a path for ``name``, without ``..`` or a leading ``/``. A duplicate gets a number: ``model.2.pt``."""
         *parents, last = [part for part in map(safe_name, name.split("/")) if part] or ["artifact"]
         path = self._directory
         for part in parents:
-            path = next(free for free in _numbered(path, part) if free not in self._files)
-            self._directories.add(path)
-        path = next(free for free in _numbered(path, last) if free not in self._files and free not in self._directories)
-        self._files.add(path)
+            path = next(free for free in _numbered(path, part) if path_key(free) not in self._files)
+            self._directories.add(path_key(path))
+        path = next(free for free in _numbered(path, last) if self._is_free(free))
+        self._files.add(path_key(path))
         return path
+
+    def _is_free(self, path: Path) -> bool:
+        key = path_key(path)
+        return key not in self._files and key not in self._directories
 
 
 def _numbered(directory: Path, name: str) -> Iterator[Path]:
@@ -102,8 +107,9 @@ async def group_items(client: Client, group: str) -> list[Item]:
 def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
     """List the artifacts of ``items`` with their local paths. Entries without a SHA-256, such as URLs, are skipped."""
     wanted = []
+    item_directories = _Paths(to)
     for item in items:
-        paths = _Paths(to / (safe_name(item["work_id"]) or "item") if by_item else to)
+        paths = _Paths(item_directories.take(safe_name(item["work_id"]) or "item") if by_item else to)
         listed = item.get("artifacts") or item.get("partial_artifacts")
         for entry in listed if isinstance(listed, list) else ():
             sha256 = entry.get("sha256") if isinstance(entry, dict) else None
