@@ -14,6 +14,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.help import SectionedGroup
 from ringraft.cli.support.output import OutputOptions, echo_err
 from ringraft.cli.support.reasons import readable
+from ringraft.cli.support.system import prepare_system
 from ringraft.client import ApiError, ClientError
 
 if TYPE_CHECKING:
@@ -146,6 +147,7 @@ def run_command(command: click.Command, name: str) -> None:
 def _run(command: click.Command, name: str) -> int:
     output = OutputOptions()
     try:
+        prepare_system()
         result = command.main(prog_name=name, standalone_mode=False, obj=output, help_option_names=["-h", "--help"])
         return result if isinstance(result, int) else ExitCode.OK
     except click.exceptions.NoArgsIsHelpError as error:

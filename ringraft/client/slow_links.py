@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
+import socket
 import struct
+import sys
 import termios
 import time
 from collections.abc import AsyncIterator, Callable
@@ -32,6 +34,8 @@ PIECE_S: Final = 1.5
 PIECES_AT_ONCE: Final = 4
 """To or from one peer. More connections would take the link from heartbeats and renewals."""
 RESUME_S_MAX: Final = 60.0
+SO_NWRITE: Final = 0x1024
+"""A socket option of macOS, from its ``sys/socket.h``."""
 
 
 class StallTimeout:
@@ -135,13 +139,19 @@ class Body(aiohttp.Payload):
         transport = self._transport
         if self._written and transport is not None and not transport.is_closing():
             waiting = transport.get_write_buffer_size()
-            # Only Linux tells what waits in a socket.
             with contextlib.suppress(OSError, ValueError, AttributeError):
-                socket = transport.get_extra_info("socket").fileno()
-                waiting += struct.unpack("i", fcntl.ioctl(socket, termios.TIOCOUTQ, bytes(4)))[0]
+                waiting += _unacknowledged_bytes(transport.get_extra_info("socket"))
             if self._written - waiting > self.sent_bytes:
                 self.sent_bytes, self._moved_s = self._written - waiting, time.monotonic()
         return self.sent_bytes
+
+
+def _unacknowledged_bytes(connection: socket.socket) -> int:
+    """Return the bytes that wait in a socket's send buffer. Raises OSError where the system does not tell."""
+    if sys.platform == "darwin":
+        return connection.getsockopt(socket.SOL_SOCKET, SO_NWRITE)
+    count: int = struct.unpack("i", fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4)))[0]
+    return count
 
 
 class Pace:

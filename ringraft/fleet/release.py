@@ -16,6 +16,7 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from ringraft.base import mac_files
 from ringraft.base.extras import missing_extra
 from ringraft.fleet.onhost.prefix import VERSION_FILES, command_version_in
 from ringraft.release.archives import content_id
@@ -29,6 +30,9 @@ NOT_RUN = ("/", ".md")
 LOCK_FILES = ("build.txt", "run.txt")
 WHEEL_LOCKS = "ringraft/requirements"
 BUNDLE_BYTES_MAX = 4 * 1024**3
+USUAL_MACHINE = "x86_64"
+GLIBC_MINORS = range(17, 29)
+"""Another system than Linux downloads wheels for the usual machine, with glibc 2.28 or newer."""
 
 
 class CannotBuild(Exception):
@@ -132,8 +136,15 @@ def _release_id(wheel: Path, version: str, locks: Path, bundled: Path) -> str:
 
 
 def this_python() -> str:
-    """Return this interpreter's version and architecture, such as ``3.11 x86_64``."""
-    return f"{sys.version_info.major}.{sys.version_info.minor} {platform.machine()}"
+    """Return the Python version and the architecture of the wheels that are downloaded here, as ``3.11 x86_64``."""
+    machine = platform.machine() if sys.platform == "linux" else USUAL_MACHINE
+    return f"{sys.version_info.major}.{sys.version_info.minor} {machine}"
+
+
+def _platform_options() -> list[str]:
+    """Return the options with which pip chooses wheels for Linux, whichever system it runs on."""
+    tags = [f"manylinux_2_{minor}" for minor in reversed(GLIBC_MINORS)] + ["manylinux2014"]
+    return [] if sys.platform == "linux" else [f"--platform={tag}_{USUAL_MACHINE}" for tag in tags]
 
 
 def wheel_version(wheel: Path) -> str:
@@ -188,9 +199,10 @@ async def _build(source: Source, workspace: Path) -> Path:
 
 
 async def _download(pip: list[str], lock: Path, target: Path) -> None:
-    """Download the packages of a lock file for this Python, verifying their hashes."""
+    """Download the packages of a lock file for this Python on Linux, verifying their hashes."""
     command = [*pip, "download", *QUIETLY, "--require-hashes", "--no-deps", "--no-build-isolation"]
     command += ["--no-binary", "pysyncobj", "--dest", str(target), "--requirement", str(lock)]
+    command += _platform_options()
     try:
         await _run(command, DOWNLOAD_S)
     except CannotBuild as error:
@@ -218,7 +230,7 @@ def _make_tools(bundled: Path, directory: Path) -> None:
 
 
 def _copy_wheels(directory: Path, target: Path) -> None:
-    found = [path for path in directory.iterdir() if path.name.endswith((".whl", ".tar.gz"))]
+    found = [directory / name for name in mac_files.user_files(directory) if name.endswith((".whl", ".tar.gz"))]
     if not found:
         raise CannotBuild(f"{directory} contains no wheels")
     for path in found:

@@ -160,7 +160,7 @@ def program() -> bytes:
     for name in ("credentials.py", "providers.py"):
         parts[f"ringraft/base/{name}"] = package_files("ringraft.base").joinpath(name).read_text("utf-8")
     for path in sorted(package_files("ringraft.fleet.onhost").iterdir(), key=lambda path: path.name):
-        if path.name.endswith(".py"):
+        if path.name.endswith(".py") and not path.name.startswith("."):
             parts[f"ringraft/fleet/onhost/{path.name}"] = path.read_text("utf-8")
     result = io.BytesIO()
     with zipfile.ZipFile(result, "w") as archive:

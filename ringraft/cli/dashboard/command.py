@@ -65,7 +65,7 @@ async def dashboard(target: Target, port: int, no_open: bool) -> None:
             told = f"the dashboard is signed in with the role {user['role']}; Ctrl-C stops it"
             render({"url": url, "port": port, "name": user["name"], "role": user["role"]}, printed(url), told)
             if not no_open:
-                _open_browser(url, port)
+                _open_browser(f"http://127.0.0.1:{port}/?key={proxy.new_browser_key()}", port)
             await stopped.wait()
         finally:
             await runner.cleanup()

@@ -39,13 +39,22 @@ class Proxy:
         self._credential = {"Authorization": f"Bearer {token}"} if token else {}
         self._cookie, self._root = secrets.token_urlsafe(32), f"/{secrets.token_urlsafe(12)}/"
         self.key = secrets.token_urlsafe(24)
+        self._browser_key: str | None = None
+
+    def new_browser_key(self) -> str:
+        """Return a key for a browser's command line, which other users of the machine can read.
+
+        Where the system does not tell who connects, as on macOS, it works only once.
+        """
+        self._browser_key = secrets.token_urlsafe(24)
+        return self._browser_key
 
     async def serve(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request of the browser."""
         if request.host.rsplit(":", 1)[0] not in LOCAL_NAMES:
             return _refusal(403, "This port answers only as 127.0.0.1 or localhost.")
-        if request.path == "/" and _matches(request.query.get("key"), self.key):
-            return await self._sign_in(request)
+        if request.path == "/" and self._is_key(key := request.query.get("key")):
+            return await self._sign_in(request, key)
         if not request.raw_path.startswith(self._root) or not _matches(request.cookies.get(COOKIE), self._cookie):
             return _refusal(403, NOT_SIGNED_IN)
         target, own_origin = request.raw_path[len(self._root) - 1 :], f"http://{request.host}"
@@ -62,11 +71,20 @@ class Proxy:
         async with answer:
             return await _relay(request, answer)
 
-    async def _sign_in(self, request: web.BaseRequest) -> web.Response:
-        # The key is in the browser's command line, which other users of the machine can read.
+    def _is_key(self, given: str | None) -> bool:
+        return any(_matches(given, key) for key in (self.key, self._browser_key) if key is not None)
+
+    async def _sign_in(self, request: web.BaseRequest, key: str | None) -> web.Response:
         ends = [request.get_extra_info(name) for name in ("peername", "sockname")]
-        if None in ends or await asyncio.to_thread(socket_owner, ends[0][1], ends[1][1]) not in (None, 0, os.getuid()):
+        if None in ends:
+            return _refusal(403, NOT_SIGNED_IN)
+        owner = await asyncio.to_thread(socket_owner, ends[0][1], ends[1][1])
+        if owner not in (None, 0, os.getuid()):
             return _refusal(403, "Another user of this machine started this dashboard.")
+        if not self._is_key(key):  # Another request has used it meanwhile.
+            return _refusal(403, NOT_SIGNED_IN)
+        if owner is None and key == self._browser_key:
+            self._browser_key = None
         response = web.Response(status=303, headers={"Location": self._root, "Cache-Control": "no-store"})
         response.set_cookie(COOKIE, self._cookie, path=self._root, httponly=True, samesite="Lax")
         return response

@@ -13,6 +13,7 @@ from ringraft.cli.support.connect import DEFAULT_ADDRESS, Target, cluster_comman
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import echo, echo_err, plural, render
 from ringraft.cli.support.settings import overrides
+from ringraft.cli.support.system import other_system
 
 
 @click.command()
@@ -56,6 +57,8 @@ async def _of_this_machine(target: Target, config_files: Sequence[Path], assignm
     from ringraft.cli.doctor.store_check import store_findings
     from ringraft.config import ConfigError, default_files, lists_other_machines, load_settings
 
+    if (system := other_system()) is not None:
+        return [ok("system", "this machine", f"it has {system} and runs no node, so only the cluster is checked")]
     flags, files = overrides({}, assignments, {}), config_files or default_files()
     of_others = [] if config_files else [path for path in files if lists_other_machines(path, flags, files)]
     observed = "not read: it lists other machines; to check it for one of them, add --set node.node_id=NAME"

@@ -14,6 +14,7 @@ import os
 import re
 import shutil
 import stat
+import sys
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -220,6 +221,8 @@ def copy_file(source: Path | str, target: Path | str, mode: int) -> None:
     with open(source, "rb") as original, open(target, "xb") as copy:
         if os.fstat(original.fileno()).st_size <= SMALL_BYTES_MAX:
             copy.write(original.read())
+        elif sys.platform != "linux":
+            shutil.copyfile(source, target)
         else:
             try:
                 fcntl.ioctl(copy, FICLONE, original.fileno())

@@ -140,7 +140,7 @@ def check(source: Path, options: Options) -> Report:
     """Check the game in the directory ``source`` without modifying that directory."""
     report = Report()
     with tempfile.TemporaryDirectory(prefix="game-", ignore_cleanup_errors=True) as temporary:
-        root = Path(temporary)
+        root = Path(temporary).resolve()  # Programs report real paths, and a Mac's is behind a link.
         try:
             game = manifest.load(source)
             report.game = game.name
@@ -157,7 +157,7 @@ def check(source: Path, options: Options) -> Report:
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
         report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
-        report.warnings += _unused_board_params(game)
+        report.warnings += (*_unused_board_params(game), *_misspelt_files(game, root / "bundle"))
         boards = [game.on_board(name) for name in options.boards or game.boards] or [game]
         report.warnings += (warning for board in boards for warning in _false_as_text(board))
         trial = _Trial(source, root, game, options, report)
@@ -201,6 +201,18 @@ def _unused_board_params(game: Manifest) -> Iterator[str]:
             if values[first] == values[second]:
                 yield f"{name}.command is the same on the boards {first} and {second}; pass their {{params.NAME}} to it"
                 break
+
+
+def _misspelt_files(game: Manifest, directory: Path) -> Iterator[str]:
+    """Warn of the files that a command finds here only because this file system ignores case, as a Mac's does."""
+    names = {path.relative_to(directory).as_posix() for path in directory.rglob("*")}
+    names_by_folded = {name.casefold(): name for name in names}
+    for stage_name, declared in game.stages.items():
+        for word in _PATH_LIKE.findall(" ".join(declared.command)):
+            written = os.path.normpath(word)
+            real = names_by_folded.get(written.casefold())
+            if real is not None and written not in names and os.path.exists(directory / written):
+                yield f"{stage_name}.command has {written}, which a worker on Linux will not find; write {real}"
 
 
 def _false_as_text(game: Manifest) -> Iterator[str]:

@@ -154,6 +154,8 @@ class _Parent:
         self._busy, self._idle = busy, idle
         self._child: Child | None = None
         self._received = b""
+        self.sent_end: socket.socket | None = None
+        """The parent's own end, kept open until it answers. macOS may shut down a socket that is closed in transit."""
         idle.append(self)
 
     async def run(self, child: Child, request: bytes, descriptors: Sequence[int]) -> None:
@@ -169,6 +171,7 @@ class _Parent:
     def end(self, code: int = -signal.SIGKILL) -> None:
         """Close the socket. A program counts as ended with ``code``: the kernel kills it when its parent dies."""
         self.channel.close()
+        self._close_sent_end()
         self._busy.discard(self)
         if self in self._idle:
             self._idle.remove(self)
@@ -176,9 +179,15 @@ class _Parent:
         if child is not None:
             child.handle(fork_server.EXITED_WITH_ORPHANS, code, 0)
 
+    def _close_sent_end(self) -> None:
+        if self.sent_end is not None:
+            self.sent_end.close()
+            self.sent_end = None
+
     def _handle(self, data: bytes) -> None:
         if not data:
             return self.end()
+        self._close_sent_end()
         data = self._received + data
         whole = len(data) - len(data) % fork_server.EVENT.size
         self._received = data[whole:]
@@ -251,7 +260,10 @@ class Launcher:
             async with self._forking:
                 await (self._channel or self._start()).send(b"+", [theirs.fileno()])
             on_error.pop_all()
-        return _Parent(ours, self._busy, self._idle)
+            parent = _Parent(ours, self._busy, self._idle)
+            if sys.platform == "darwin":
+                parent.sent_end = socket.socket(fileno=theirs.detach())
+        return parent
 
     def _start(self) -> _Channel:
         if self._process is not None:
