@@ -62,6 +62,7 @@ TIERS = {
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
         "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
+        "cli/laptop/test_commands.py",
         "docs/test_training_pages.py", "cli/training/test_run_argument.py", "cli/training/test_result_import.py",
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
