@@ -592,6 +592,23 @@ async def test_a_loop_shows_the_verdict_and_counts_its_own_generations(page, clu
     assert "setup has run on w2 for 7" in text and "<b>torch</b>" in text
 
 
+async def test_an_item_shows_the_last_command_and_seed_of_its_log(page, cluster):
+    item = cluster.item("stuck") | {"state": "FAILED", "game": {"name": "nim", "version": 1}}
+    attempt = {"attempt": 1, "token": 1, "node_id": "w1", "outcome": "failed", "ended_at": None, "output_bytes": 99}
+    log = "".join(f"ringraft: command: play '<b>{seed}'\nringraft: seed: {seed}\n" for seed in (1111111, 1643045943))
+    answers = {"stuck": json.dumps(item), "attempts": json.dumps({"items": [attempt]}), "log": log}
+    await sign_in(page, cluster.nodes["n1"].url, "")
+    await page.evaluate(
+        "window.realFetch = fetch, window.fetch = (url, ...rest) => {"
+        f" const body = {json.dumps(answers)}[String(url).split('?')[0].split('/').at(-1)];"
+        " return body ? Promise.resolve(new Response(body)) : realFetch(url, ...rest) }, 0"
+    )
+    await page.go("#/item/stuck")
+    await page.shows("#details", "play '<b>1643045943'")
+    text = await page.text("#details")
+    assert text.count("1643045943") == 2 and "1111111" not in text and "ringraft work reproduce stuck" in text
+
+
 async def test_repeated_games_are_warned_of_on_the_item_and_the_gauntlet(page, cluster):
     body = {"board_type": "hex8", "candidate": "mcts-2", "opponents": ["random"], "games_per_round": 20}
     name = cluster.post("n1", "/gauntlet/start", body).ok()["id"]
