@@ -89,9 +89,9 @@ class Deletions(Duty):
         except ArchiveBusy as fault:
             log.info("the files of deleted runs stay for now action=duty_waits fault=%s", fault)
             owned = None
-        released = []
+        released: list[Released] = []
         for deletion in done:
-            files = None if owned is None else await self._files_of(deletion, owned)
+            files = None if owned is None else await self._files_of(deletion, owned, released)
             if files is not None:
                 released.append(files)
             if self._is_over(deletion, files):
@@ -112,7 +112,9 @@ class Deletions(Duty):
             return None
         return await asyncio.to_thread(_sorted, keys)
 
-    async def _files_of(self, deletion: DeletionRecord, owned: Sequence[int]) -> Released | None:
+    async def _files_of(
+        self, deletion: DeletionRecord, owned: Sequence[int], earlier: Sequence[Released]
+    ) -> Released | None:
         """Return the listed files that have no other owner. None if a list cannot be read now."""
         keys, sizes = array("Q"), array("q")
         for name in deletion.lists:
@@ -128,7 +130,7 @@ class Deletions(Duty):
                 sizes.append(-1 if size_bytes is None else size_bytes)
                 if number % FILES_AT_ONCE == 0:
                     await asyncio.sleep(0)
-        return await asyncio.to_thread(_unowned, deletion, keys, sizes, owned)
+        return await asyncio.to_thread(_unowned, deletion, keys, sizes, owned, earlier)
 
     def _is_over(self, deletion: DeletionRecord, files: Released | None) -> bool:
         """Return whether the files have gone from every voter, or have had their usual time anyway."""
@@ -146,11 +148,17 @@ def _sorted(keys: array[int]) -> Sequence[int]:
     return np.unique(np.asarray(keys)).data
 
 
-def _unowned(deletion: DeletionRecord, keys: array[int], sizes: array[int], owned: Sequence[int]) -> Released:
+def _unowned(
+    deletion: DeletionRecord, keys: array[int], sizes: array[int], owned: Sequence[int], earlier: Sequence[Released]
+) -> Released:
     import numpy as np
 
     unique, places = np.unique(np.asarray(keys), return_index=True)
     is_unowned = ~among(owned, unique)
-    unowned_sizes = np.asarray(sizes)[places][is_unowned]
-    stored = unowned_sizes[unowned_sizes >= 0]
-    return Released(unique[is_unowned].data, deletion.wall_ms, len(stored), int(stored.sum()))
+    unique_sizes = np.asarray(sizes)[places]
+    is_stored = is_unowned & (unique_sizes >= 0)
+    is_counted = is_stored.copy()
+    for other in earlier:
+        is_counted &= ~among(other.keys, unique)
+    stored_bytes = int(unique_sizes[is_counted].sum())
+    return Released(unique[is_unowned].data, deletion.wall_ms, int(is_stored.sum()), stored_bytes)

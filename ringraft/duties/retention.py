@@ -43,6 +43,7 @@ class Released(NamedTuple):
     deleted_wall_ms: int
     stored_files: int
     stored_bytes: int
+    """Without the files that an earlier deletion has counted."""
 
     def retention_s(self, now_wall_ms: int) -> float:
         """Return the age from which such a file has not been used since the deletion."""

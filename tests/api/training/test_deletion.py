@@ -245,3 +245,11 @@ async def test_a_new_leader_finishes_a_deletion_and_forgets_it_once_the_files_ar
     await cluster.files.preview()
     await duty_of(cluster).release()
     assert not cluster.tables.deletions
+
+
+async def test_a_file_of_two_deleted_runs_counts_once_as_waiting(cluster):
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        for run in ("hex8:a", "hex8:b"):
+            await delete(api, run)
+    expired = await expiring(cluster)
+    assert (await cluster.get("/data/usage"))["deleted"]["waiting_bytes"] == 100 * len(expired)
