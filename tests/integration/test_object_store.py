@@ -38,6 +38,7 @@ from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.transfer import StoreUnavailable
 from ringraft.data.volumes import VolumeFiles
 from ringraft.duties import store_owner, store_upkeep
+from ringraft.duties.deletions import Deletions
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.sealer import Sealer
 from ringraft.duties.store_owner import STAMPS_KEPT, FolderLeft, StoreOwner
@@ -759,6 +760,26 @@ async def test_games_that_are_listed_in_volumes_expire_from_the_store_as_set(lea
     assert [number for number, sha256 in enumerate(files) if await one.has(sha256)] == list(left)
     node.files.store.remove(volume.sha256.hex())
     assert len(await volumes.read(volume)) == 3
+
+
+async def test_a_deleted_runs_files_leave_the_store_once_no_kept_backup_has_them(leader, monkeypatch):
+    monkeypatch.setattr("ringraft.duties.retention.IDLE_S", -5)
+    one = await leader(retention_s=1e6)
+    own, shared, upload = [await one.put(noise(100)) for _ in range(3)]
+    for run, files in (("a", [own, shared]), ("b", [shared])):
+        items = [{"games": 1, "files": [{"sha256": sha256, "bytes": 100}]} for sha256 in files]
+        await one.client.post(f"/datasets/hex8_2p:{run}/import", {"source": own, "items": items})
+    await one.round()
+    assert (await one.client.post("/training/delete", {"runs": ["hex8:a"]}))["status"] == "deleted"
+    node = one.node
+    context = DutyContext(node.replica, node.consensus, one.cluster.clock, node.replicator.leads)
+    node.replicator.objects = one.store
+    await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    await Deletions(context, node.archive, node.transfers, node.replicator, node.replicator._settings).release()
+    await one.round()
+    assert await one.has(own)
+    await one.round()
+    assert [await one.has(sha256) for sha256 in (own, shared, upload)] == [False, True, True]
 
 
 async def test_a_leader_that_cannot_confirm_its_office_deletes_nothing(leader):
