@@ -27,14 +27,16 @@ from ringraft.responses.deletion import DeletedRun, Kept, RunsDeleted
 from ringraft.state.commands import AdvanceDeletion, DeleteRuns
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import Command, Rejected
-from ringraft.state.payloads import SHA256_BYTES
+from ringraft.state.payloads import SHA256_BYTES, unpacked_map
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions, generations
 from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, registered_name
 from ringraft.state.training.datasets import SEPARATOR, source_of
 from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.state.training.decide.deletion import LISTS_MAX, unfinished_items, why_not
+from ringraft.state.training.loops import live_steps
 from ringraft.state.view import cost_view, rfc3339
+from ringraft.training.history.deleted import runs_in_match
 from ringraft.training.history.loops import settings_of
 from ringraft.training.history.progress import last_activity
 
@@ -177,7 +179,7 @@ def _resolve_game(call: Call, archived: dict[str, int]) -> tuple[DeleteRuns, lis
 
 
 def _check(tables: Tables, op: DeleteRuns) -> None:
-    """Raise Problem if something uses the runs. Only the leader reads the settings of loops."""
+    """Raise Problem if something uses the runs. Only the leader reads the settings of loops and matches."""
     if (refusal := why_not(tables, op, entry_context(tables))) is not None:
         raise problem_from_rejection(refusal)
     for name, loop in sorted(tables.loops.items()):
@@ -186,6 +188,12 @@ def _check(tables: Tables, op: DeleteRuns) -> None:
             run = min(followed)
             fix = f"run 'ringraft loop set {name} league=...' without it first; a model such as {run}@N would stay"
             raise Problem("conflict", f"the league of {loop.key} follows the best model of {run}: {fix}")
+    for variant in sorted(set(map(deletions.variant_of, op.keys))):
+        for step in live_steps(tables, variant):
+            if playing := set(runs_in_match(variant, unpacked_map(step.spec.new.config))).intersection(op.keys):
+                match_id = step.spec.new.group
+                fix = f"wait for it, or run 'ringraft work cancel --group {match_id}'"
+                raise Problem("conflict", f"{min(playing)} still plays in {match_id}: {fix}")
 
 
 # -- the files ---------------------------------------------------------------------------------------------------

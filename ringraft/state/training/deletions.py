@@ -107,6 +107,15 @@ def model_in_use(tables: TrainingTables, variant: str, without: str | None = Non
     return is_in_use
 
 
+def is_repeated(tables: TrainingTables, record: DeletedRunRecord) -> bool:
+    """Return whether a new run of this name has trained the first model of a deleted one."""
+    key, numbers_of = record.key, tables.indexes.model_generations
+    same = (
+        tables.generations[key, number] for model in record.first_models for number in numbers_of.get((key, model), ())
+    )
+    return any(generation.work_id and generation.wall_ms > record.wall_ms for generation in same)
+
+
 def dropped_results(tables: TrainingTables, variant: str) -> Iterator[ResultSelection]:
     """Yield the results that no longer count: those of a deleted game, and of loops that a new run plays again.
 
@@ -115,5 +124,5 @@ def dropped_results(tables: TrainingTables, variant: str) -> Iterator[ResultSele
     if (until_ms := game_deleted_wall_ms(tables, variant)) >= 0:
         yield ResultSelection(until_wall_ms=until_ms + 1)
     for record in deleted_in(tables, variant):
-        if any((record.key, model) in tables.indexes.model_generations for model in record.first_models):
-            yield from (ResultSelection(item=loop_id, until_wall_ms=record.wall_ms + 1) for loop_id in record.loops)
+        for loop_id in (*record.repeated_loops, *(record.loops if is_repeated(tables, record) else ())):
+            yield ResultSelection(item=loop_id, until_wall_ms=record.wall_ms + 1)

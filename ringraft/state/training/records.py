@@ -1122,6 +1122,9 @@ class DeletedRunRecord(Stored):
     first_models: tuple[bytes, ...] = ()
     """The first model that each of them trained."""
     loops: tuple[str, ...] = ()
+    """The loops whose results stop counting if a new run repeats them. A run that has a fork adds none."""
+    repeated_loops: tuple[str, ...] = ()
+    """Those that a later one of these runs has repeated."""
     game_wall_ms: int | None = None
     """For a variant: when its whole game was last deleted."""
 

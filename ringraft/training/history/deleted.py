@@ -47,6 +47,14 @@ async def hidden_models(archive: Archive, tables: Tables, variant: str) -> set[s
     )
 
 
+def runs_in_match(variant: str, config: Mapping[str, Any]) -> list[str]:
+    """Return the two runs of a match from the config of one of its steps. Any other plan has none."""
+    match config.get("sides"):
+        case {"first": {"name": str(first)}, "second": {"name": str(second)}}:
+            return [joined(variant, "" if name == UNNAMED else name) for name in (first, second)]
+    return []
+
+
 def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
     """Return whether the plan with this first step, which was started for the run ``key``, went with a deletion."""
     config, variant = first["config"], deletions.variant_of(key)
@@ -54,10 +62,7 @@ def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
     # A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
     if SEPARATOR in key or config.get("planner") == "loop" or config.get("promote"):
         deleted_ms.append(deletions.deleted_wall_ms(tables, key))
-    match config.get("sides"):
-        case {"first": {"name": str(one)}, "second": {"name": str(other)}}:
-            runs = (joined(variant, "" if name == UNNAMED else name) for name in (one, other))
-            deleted_ms += (deletions.deleted_wall_ms(tables, run) for run in runs)
+    deleted_ms += (deletions.deleted_wall_ms(tables, run) for run in runs_in_match(variant, config))
     return wall_ms_of(first["created_at"]) <= max(deleted_ms)
 
 

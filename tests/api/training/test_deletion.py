@@ -1,5 +1,7 @@
 """Deleting runs through the API: the space by run, what readers see afterwards, and when the files go."""
 
+from itertools import pairwise
+
 import pytest
 
 from ringraft.client.admin import BACKUP_LOCK_PREFIX
@@ -92,19 +94,51 @@ async def test_a_new_unnamed_run_inherits_no_models_games_or_losses(api):
     assert (await ratings(api))[f"{B}@8"]["generation"] == 1
 
 
-async def test_a_run_that_repeats_a_deleted_one_does_not_count_its_games_twice(api):
-    async def rate():
-        loop = (await ok(api.post("/loop/start", HEX | {"name": "a", "endless": True})))["id"]
-        await ok(api.post("/loop/cancel", {"id": loop}))
-        await generation(api, "a", A)
-        config = HEX | {"candidate": A, "opponent": "random", "num_games": 20, "simulations": 8}
-        item = {"work_type": "evaluation", "work_id": f"{loop}.rate", "config": config}
+async def rated_run(api, *models):
+    """Train the run ``a``, whose loop rates each model against the one before it, and the first against ``random``."""
+    loop = (await ok(api.post("/loop/start", HEX | {"name": "a", "endless": True})))["id"]
+    await ok(api.post("/loop/cancel", {"id": loop}))
+    for number, (opponent, model) in enumerate(pairwise(("random", *models))):
+        await generation(api, "a", model)
+        config = HEX | {"candidate": model, "opponent": opponent, "num_games": 20, "simulations": 8}
+        item = {"work_type": "evaluation", "work_id": f"{loop}.rate{number}", "config": config}
         await finish(api, item, result={"wins": 15, "draws": 0, "losses": 5})
-        return (await ratings(api))[f"{A}@8"]["games"]
 
-    assert await rate() == 20
+
+async def fork_of_a(api, number):
+    loop = await ok(api.post("/loop/start", HEX | {"name": "fork", "from": f"hex5:a@{number}", "endless": True}))
+    await ok(api.post("/loop/cancel", {"id": loop["id"]}))
+
+
+async def test_a_run_that_repeats_a_deleted_one_does_not_count_its_games_twice(api):
+    for _ in range(2):
+        await rated_run(api, A)
+        assert (await ratings(api))[f"{A}@8"]["games"] == 20
+        await delete(api, "hex5:a")
+    await rated_run(api, A)
+    await fork_of_a(api, 1)
     await delete(api, "hex5:a")
-    assert await rate() == 20
+    assert (await ratings(api))[f"{A}@8"]["games"] == 20
+
+
+async def test_a_fork_keeps_its_rating_when_a_new_run_repeats_the_start_of_its_deleted_parent(api):
+    await rated_run(api, A, B)
+    await fork_of_a(api, 2)
+    before = (await ratings(api))[f"{B}@8"]["elo"]
+    await delete(api, "hex5:a")
+    await generation(api, "a", A)
+    assert (await ratings(api))[f"{B}@8"]["elo"] == before
+
+
+async def test_a_run_is_not_deleted_during_its_match(api):
+    await generation(api, "deep", A)
+    await generation(api, "wide", B)
+    match = await ok(api.post("/training/match", {"config": "hex5", "names": ["deep", "wide"], "num_games": 40}))
+    await step(api)
+    advice = f"work cancel --group {match['id']}"
+    assert (await api.post(PATH, {"runs": ["hex5:wide"]}))[1].get("detail") == Naming("hex5_2p:wide", advice)
+    await ok(api.post("/work/cancel", {"group": match["id"]}))
+    assert (await delete(api, "hex5:wide"))["status"] == "deleted"
 
 
 async def test_a_deleted_game_has_no_ratings_and_a_repeated_request_spares_a_new_run(api):

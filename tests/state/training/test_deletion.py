@@ -29,8 +29,11 @@ def run(monkeypatch):
 
 
 def delete(run, *keys, game=""):
+    finish_deletion(run, run.queue.done(ops.DeleteRuns(keys, game))["number"])
+
+
+def finish_deletion(run, number):
     """A snapshot replaces the state before each step, as after an election."""
-    number = run.queue.done(ops.DeleteRuns(keys, game))["number"]
     while not run.queue.done(ops.AdvanceDeletion(number))["is_done"]:
         run.queue.machine = StateMachine.restore(run.queue.machine.snapshot(), strict=True)
 
@@ -132,6 +135,26 @@ def test_neither_a_late_result_nor_a_retry_brings_a_part_of_the_run_back(run):
     assert code(run.queue.do(ops.Complete(item["work_id"], item["lease"]["token"], result))) == "already_final"
     assert run.queue.do(ops.Retry(item["work_id"])).detail == Naming("loop-a.left", "deleted")
     assert kinds_naming(run.tables, A) == {"deleted_run"}
+
+
+def test_a_follow_up_of_another_run_does_not_hold_up_a_deletion(run):
+    run.generations(1)
+    run.queue.done(ops.Add(replace(SELFPLAY, work_id="other", experiment="b")))
+    number = run.queue.done(ops.DeleteRuns((A,)))["number"]
+    run.finish(run.claim("selfplay"), {}, spawn=(SELFPLAY,))
+    finish_deletion(run, number)
+    assert run.queue.item("item")["state"] == "CANCELLED"
+
+
+def test_no_loop_starts_on_the_games_of_a_run_that_is_being_deleted(run):
+    """The deletion would wait for the end of that loop."""
+    run.generations(2)
+    run.queue.done(ops.SetGamesFrom(B, A))
+    number = run.queue.done(ops.DeleteRuns((A,)))["number"]
+    with pytest.raises(AssertionError, match=f"{A} is being deleted"):
+        run.start("b")
+    finish_deletion(run, number)
+    run.start("b")
 
 
 def test_a_game_goes_with_all_its_variants_and_no_other(run):

@@ -21,7 +21,7 @@ from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.schedules import commands as schedule_ops
 from ringraft.state.training import commands as ops
 from ringraft.state.training import deletions, generations, loops
-from ringraft.state.training.datasets import SEPARATOR, joined, key_of, trainers_on
+from ringraft.state.training.datasets import SEPARATOR, joined, key_of, source_of, trainers_on
 from ringraft.state.training.decide import branch, cost, dataset, game, play
 from ringraft.state.training.records import (
     CANCELLED,
@@ -56,11 +56,7 @@ Records = dict[RecordId, Any]
 def delete(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Decision | Rejected:
     if (refusal := why_not(tables, op, at)) is not None:
         return refusal
-    items: dict[str, Item | None] = {}
-    events: list[PendingEvent] = []
-    for item in unfinished_items(tables, op.keys):
-        items[item.spec.id], event = cancelled(item, at, tables.limits, "its run was deleted")
-        events.append(event)
+    items, events = _cancelling(tables, op.keys, at)
     records = _without_beaten_copies(tables, op.keys, at)
     if op.game in tables.games:
         removal = game.remove(tables, ops.RemoveGame(op.game, op.by), at)
@@ -141,6 +137,18 @@ def unfinished_items(tables: TrainingTables, keys: Collection[str]) -> list[Item
     return sorted(items, key=lambda item: item.spec.seq)
 
 
+def _cancelling(
+    tables: TrainingTables, keys: Collection[str], at: EntryContext
+) -> tuple[dict[str, Item | None], list[PendingEvent]]:
+    """Return the oldest unfinished items of these runs as cancelled, and their events."""
+    items: dict[str, Item | None] = {}
+    events: list[PendingEvent] = []
+    for item in unfinished_items(tables, keys)[:CANCELLED_MAX]:
+        items[item.spec.id], event = cancelled(item, at, tables.limits, "its run was deleted")
+        events.append(event)
+    return items, events
+
+
 def _without_beaten_copies(tables: TrainingTables, keys: Collection[str], at: EntryContext) -> Records:
     """The slower of an item's two attempts may still run, and would be charged to the run."""
     seqs = {seq for meter in tables.meters.values() for seq, key, _, _ in meter.holdings if key in keys}
@@ -149,10 +157,11 @@ def _without_beaten_copies(tables: TrainingTables, keys: Collection[str], at: En
 
 
 def why_barred(tables: TrainingTables, op: Op) -> Rejected | None:
-    """Refuse a command that would use a run which is being deleted."""
-    for key in _runs_in(tables, op):
-        if key and deletions.is_being_deleted(tables, key):
-            return Rejected("conflict", f"{key} is being deleted: try again in a few seconds")
+    """Refuse a command that would use a run which is being deleted, or its games."""
+    for named in dict.fromkeys(filter(None, _runs_in(tables, op))):
+        for key in (named, source_of(tables, named)):
+            if deletions.is_being_deleted(tables, key):
+                return Rejected("conflict", f"{key} is being deleted: try again in a few seconds")
     return None
 
 
@@ -197,6 +206,10 @@ def advance(tables: TrainingTables, op: ops.AdvanceDeletion, at: EntryContext) -
     key = deletion.keys[0] if deletion.keys else _unneeded_remains(tables)
     if key is None:
         return Decision(Done({"is_done": True}), records={name: replace(deletion, is_done=True, wall_ms=at.wall_ms)})
+    # Only the follow-up of another run's item can have arrived.
+    if _unfinished_ids(tables, key):
+        items, cancellations = _cancelling(tables, [key], at)
+        return Decision(Done({"is_done": False}), items, cancellations)
     records = _next_step(tables, deletion, key, at)
     if isinstance(records, Rejected):
         return records
@@ -224,9 +237,8 @@ def _next_step(tables: TrainingTables, deletion: DeletionRecord, key: str, at: E
     """Return the changes of a run's next step. There are none once only its ancestry is left."""
     if generations.is_remains(key):
         return _without_generations(tables, key)
-    # Only the follow-up of another run's item can have arrived.
-    if _unfinished_ids(tables, key) or (key in tables.costs and tables.costs[key].holdings):
-        return Rejected("conflict", f"{key} has an unfinished item, which its deletion waits for")
+    if key in tables.costs and tables.costs[key].holdings:
+        return Rejected("conflict", f"{key} has a running attempt, which its deletion waits for")
     if followers := trainers_on(tables, key):
         return _records_of(branch.set_games_from(tables, ops.SetGamesFrom(followers[0], ""), at))
     if records := _with_remains(tables, key, deletions.remains_of(key, deletion.number)):
@@ -327,6 +339,12 @@ def _with_deleted_run(tables: TrainingTables, deletion: DeletionRecord, key: str
     own = [tables.generations[key, number] for number in generations.numbers(tables, key)]
     untrained = [generation.model for generation in own if not generation.work_id]
     first = next(([generation.model] for generation in own if generation.work_id and not generation.parent_key), [])
+    earlier_loops, repeated_loops = before.loops, before.repeated_loops
+    if deletions.is_repeated(tables, before):
+        earlier_loops, repeated_loops = (), (*repeated_loops, *earlier_loops)
+    # The ratings of a fork rest on the results of its ancestors, so those must always count.
+    has_forks = deletions.remains_of(key, deletion.number) in tables.ancestries
+    own_loops = [] if has_forks else _loops_of(tables, key)
     # An earlier leader's clock may have been ahead.
     wall_ms = max(at.wall_ms, before.wall_ms, *(generation.wall_ms for generation in own[-1:]))
     record = DeletedRunRecord(
@@ -336,7 +354,8 @@ def _with_deleted_run(tables: TrainingTables, deletion: DeletionRecord, key: str
         cost=cost.plus(before.cost, cost.cost_of_run(tables, key)),
         untrained_models=tuple(dict.fromkeys((*before.untrained_models, *untrained)))[-MODELS_MAX:],
         first_models=tuple(dict.fromkeys((*before.first_models, *first)))[-MODELS_MAX:],
-        loops=(*before.loops, *_loops_of(tables, key))[-LOOPS_MAX:],
+        loops=(*earlier_loops, *own_loops)[-LOOPS_MAX:],
+        repeated_loops=repeated_loops[-LOOPS_MAX:],
         game_wall_ms=wall_ms if deletion.game and SEPARATOR not in key else before.game_wall_ms,
     )
     records: Records = {("deleted_run", key): record}
