@@ -43,9 +43,9 @@ from ringraft.training.history.progress import last_activity
 NAMES_MAX: Final = 256
 BODY: Final = Object(
     {
-        "runs": Field(Array(TRAINING, NAMES_MAX, 1), "Each as `GAME[:NAME]`.", refers=True),
+        "runs": Field(Array(TRAINING, NAMES_MAX, 1), "Each as `GAME[:NAME]`."),
         "all_variants": Field(Boolean(), "Also delete the runs of those names in the game's other variants."),
-        "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code.", refers=True),
+        "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code."),
         "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
     }
 )
