@@ -19,7 +19,7 @@ TIERS = {
         # Whatever is not listed under "rest": mostly tests in one process or on a virtual clock.
         "",
         # The guarantees, on real processes and through real failovers.
-        "chaos/test_disk_deaths.py", "integration/test_contract_failures.py", "integration/test_contract_keys.py",
+        "chaos/test_disk_deaths.py", "integration/test_contract_keys.py",
         "integration/test_contract_minority.py", "integration/test_contract_reads.py",
         "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
         # The simulator with all its monitors, and the checkers that judge it.
@@ -57,17 +57,22 @@ TIERS = {
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
         "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
         "worker/games/test_opponent.py", "api/training/test_trainer_plays.py",
-        "api/training/test_lag.py",
+        "api/training/test_lag.py", "api/training/test_isolation.py", "api/training/test_full_items.py",
+        "api/training/test_groups.py", "api/training/test_points.py", "api/training/test_usable_games.py",
+        "api/training/test_boards.py", "api/training/test_milestones.py", "problems/test_stalls.py",
+        "problems/test_matches.py", "problems/test_gpu_load.py", "api/server/test_review.py",
+        "api/work/test_websocket.py", "state/training/test_history_properties.py", "pools/providers/test_rented.py",
+        "state/queue/test_failing_workers.py", "worker/files/test_files.py", "worker/games/test_timing.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
         "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
-        "cli/laptop/test_commands.py",
         "docs/test_training_pages.py", "cli/training/test_run_argument.py", "cli/training/test_result_import.py",
+        "cli/laptop/test_commands.py",
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
-        "node/test_libraries.py",
+        "node/test_libraries.py", "bin",
         "pools/providers/test_slurm.py", "ops", "worker/games/test_check.py", "games/test_examples.py",
         "worker/games/test_check_trainer.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
