@@ -67,6 +67,8 @@ def view(
             headline, next_step = _ahead_of_first(found, generations, key)
             opening = [headline]
             sentences.append(next_step)
+        elif found.state is State.UNCLEAR and not (alarm or found.lacks_points):
+            opening = _why_unclear(found, generations, key)
         sentences += _missing_games(found, generations, run, key)
         sentences += _rejections(found, run, in_gate)
     answer: ratings.Verdict = {
@@ -102,13 +104,30 @@ def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) 
         sentences.append(
             f"Against generation {generations[recent.opponent]}, it {_record(recent)}: {_elo(recent.score.elo)}."
         )
-    if found.is_within_luck and not has_alarm:
+    is_explained_first = has_alarm or (found.state is State.UNCLEAR and not found.beats_first)
+    if found.is_within_luck and not is_explained_first:
         sentences.append("With repeated looks, that could still be luck.")
     if found.lacks_points:
         sentences.append(f"It has won most rounds without a clear lead in points; {LONGER_ROUNDS}.")
     if found.estimate is not None:
         sentences.append(f"The ratings estimate {round(found.estimate.value):+d} Elo, which is clearly too high.")
     return sentences
+
+
+def _why_unclear(found: Verdict, generations: Mapping[str, int], key: str) -> list[str]:
+    """Return why the games against the first model decide nothing although their interval excludes 0, if it does."""
+    assert found.model and found.gain
+    score = found.gain.score
+    if score.elo.low <= 0 <= score.elo.high:
+        return []
+    own, first = generations[found.model], generations[found.gain.opponent]
+    void = f", and the {score.tally.void} without a result could have gone either way" if score.tally.void else ""
+    command = f"ringraft elo match {key}@{own} {key}@{first} --wait"
+    return [
+        f"The interval excludes 0, but holds for one look only. Every milestone is another look, so the verdict "
+        f"needs more than these {score.tally.games} games to rule out luck{void}.",
+        f"`{command}` plays more and gives its own answer.",
+    ]
 
 
 def _ahead_of_first(found: Verdict, generations: Mapping[str, int], key: str) -> tuple[str, str]:

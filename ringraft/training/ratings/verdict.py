@@ -217,7 +217,7 @@ class _Evidence:
 
     def _judge(self, model: str, gain: Played, recent: Played | None, chance: float) -> Verdict:
         beats_first = gain.score.is_clear_win(chance) and not self._lacks_points(model, gain)
-        state = State.UNCLEAR
+        state, is_within_luck = State.UNCLEAR, False
         if gain.score.is_clear_loss(chance):
             state = State.LOSING
         elif recent is None:
@@ -227,5 +227,14 @@ class _Evidence:
                 return Verdict(state, model, gain, recent, lacks_points=True)
             state = State.GAINING
         elif gain.score.elo.low > 0 and recent.score.elo.low > 0:
-            return Verdict(state, model, gain, recent, beats_first=beats_first, is_within_luck=True)
-        return Verdict(state, model, gain, recent, beats_first=beats_first)
+            is_within_luck = True
+        lacks_points = state is State.UNCLEAR and gain.score.is_clear_win(chance) and not beats_first
+        return Verdict(
+            state,
+            model,
+            gain,
+            recent,
+            beats_first=beats_first,
+            is_within_luck=is_within_luck,
+            lacks_points=lacks_points,
+        )

@@ -181,3 +181,11 @@ def test_a_longer_gate_is_not_advised_for_models_that_were_clearly_worse(wins, i
     gates = [match(f"g{at}", "g0", won, 40 - won, gate=True) for at, won in enumerate(wins, 1)]
     text = verdict_text(shown(gates, run_of(len(wins) + 1, "g0")))
     assert text.startswith("No gain was shown") and ("judge_games" in text) == is_advised
+
+
+@pytest.mark.parametrize(("first", "recent"), [((7, 1), (4, 4)), ((7, 1), (7, 1)), ((1, 7), (4, 4))])
+def test_an_unclear_verdict_whose_interval_excludes_zero_says_why(first, recent):
+    answer = shown([*chain(9, 30, 10), *ninth(first, recent)], run_of(9))
+    assert answer["state"] == "unclear" and answer["gain"]["low"] * answer["gain"]["high"] > 0
+    assert answer["detail"].startswith("The interval excludes 0, but") and "these 8 games" in answer["detail"]
+    assert "elo match hex8_2p@9 hex8_2p@1" in answer["detail"]
