@@ -68,8 +68,13 @@ def unfinished_text(runs: Sequence[str]) -> str:
     """Return what to add when a command has found an ended loop: the game's runs whose loops go on."""
     if not runs:
         return ""
-    more = f" and {len(runs) - RUNS_SHOWN} more" if len(runs) > RUNS_SHOWN else ""
-    return f"; the game still has an unfinished loop in {', '.join(runs[:RUNS_SHOWN])}{more}"
+    return f"; the game still has an unfinished loop in {first_few(runs)}"
+
+
+def first_few(names: Sequence[str], limit: int = RUNS_SHOWN) -> str:
+    """Return the first names, and the number of the others."""
+    more = f" and {len(names) - limit} more" if len(names) > limit else ""
+    return ", ".join(names[:limit]) + more
 
 
 def mean_text(mean: Mapping[str, Any]) -> str:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
+
+from ringraft.base.outcomes import first_few
 
 RUN_FORM: Final = "GAME[:NAME]"
 FORM: Final = f"{RUN_FORM}[@N]"
@@ -12,6 +15,8 @@ UNNAMED: Final = "-"
 """Stands for the name of a run that has none. No run can have this name."""
 PLAYERS_DEFAULT: Final = 2
 RUNS_COMPARED_MAX: Final = 48
+SEEDS_MAX: Final = RUNS_COMPARED_MAX // 2
+"""Two groups of this size fit into one comparison."""
 _PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
 _SEED: Final = re.compile(r"(?:\A|-)seed([1-9][0-9]?)\Z")
 
@@ -58,6 +63,16 @@ def seed_number(name: str | None) -> int | None:
 def without_seed(name: str) -> str:
     """Return the name that ``--seeds`` has made this one from. Any other name stays."""
     return _SEED.sub("", name) or UNNAMED
+
+
+def group_hint(run: str, all_runs: Iterable[str], next_step: str = "name one of its runs") -> str:
+    """Return the end of an error about a missing run, if ``--seeds`` has made runs from its name. Otherwise empty."""
+    variant, _, name = run.partition(":")
+    stem = name or UNNAMED
+    names = {other.partition(":")[2] for other in all_runs if other.startswith(f"{variant}:")}
+    numbers = sorted(number for other in names if (number := seed_number(other)) and without_seed(other) == stem)
+    seeds = [f"{variant}:{with_seed(name, number)}" for number in numbers]
+    return f"; that is a group of seeds, so {next_step}: {first_few(seeds)}" if seeds else ""
 
 
 def players_of(variant: str) -> int:

@@ -104,7 +104,7 @@ function groupsTable(groups, experiments) {
       [isScore ? "Mean score" : "Mean Elo", (group) => range(group.mean)],
       ["Behind", (group) => range(group.difference)],
       ["Results", (group) => group.results.map(({ value }) => format(value)).join(" · ") || muted(NONE)],
-      ["Generation", (group) => group.generation ?? muted(NONE)],
+      ["Up to generation", (group) => group.generation ?? muted(NONE)],
       ["Differs", differs],
     ],
     groups,

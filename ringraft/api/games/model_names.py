@@ -7,13 +7,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.games import game_catalog
-from ringraft.base.run_name import UNNAMED, RunName, players_of
+from ringraft.base.run_name import UNNAMED, RunName, group_hint, players_of
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_name, game_of_variant, share_boards
 from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.state.training.deletions import all_runs
 from ringraft.state.training.games import STAGE_TYPES, has_own_executor
 from ringraft.training import catalog
 
@@ -39,6 +40,16 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     Another board of its game has its number of players. Without ``variant``, the name of an experiment must be
     unique. Raises UnknownModel if it is not.
     """
+    found = next((key for key in _possible_keys(tables, name, variant) if is_known(tables, key)), None)
+    if found is not None or variant:
+        return found
+    named = sorted(key for key in {*tables.lineages, *tables.configs} if key.endswith(SEPARATOR + name))
+    if len(named) > 1:
+        raise UnknownModel(f"{name} is the name of runs of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
+    return named[0] if named else None
+
+
+def _possible_keys(tables: Tables, name: str, variant: str) -> list[str]:
     game, _, experiment = name.partition(SEPARATOR)
     own = variant if game in (UNNAMED, game_name(variant)) else ""
     own = own or game_catalog.with_players(tables, {"board_type": game})[1]
@@ -46,13 +57,13 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
         own = f"{game_name(own)}_{players_of(variant)}p"
     on_board = joined(game_catalog.variant_with_board(tables, game), experiment)
     keys = (joined(variant, name) if variant else "", name, on_board, joined(own, experiment))
-    found = next((key for key in keys if key and is_known(tables, key)), None)
-    if found is not None or variant:
-        return found
-    named = sorted(key for key in {*tables.lineages, *tables.configs} if key.endswith(SEPARATOR + name))
-    if len(named) > 1:
-        raise UnknownModel(f"{name} is the name of runs of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
-    return named[0] if named else None
+    return [key for key in keys if key]
+
+
+def seeds_hint(tables: Tables, name: str, variant: str) -> str:
+    """Return the end of an error about a name without a ``key_of``, if it is that of a group. Otherwise empty."""
+    runs = all_runs(tables)
+    return next(filter(None, (group_hint(key, runs) for key in _possible_keys(tables, name, variant))), "")
 
 
 def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, str]:
@@ -64,7 +75,8 @@ def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, 
     number = named.generation or 0
     key = key_of(tables, named.run, variant)
     if key is None:
-        raise UnknownModel(f"{shown(text)} names no run with models; `ringraft model list` shows them")
+        ending = seeds_hint(tables, named.run, variant) or "; `ringraft model list` shows them"
+        raise UnknownModel(f"{shown(text)} names no run with models{ending}")
     found = generations.generation(tables, key, number)
     if found is None:
         raise UnknownModel(f"{shown(text)} is no generation of {key}: {generations.choices(tables, key)}")

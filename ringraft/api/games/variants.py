@@ -9,12 +9,15 @@ from typing import Any, TypeVar, cast
 from ringraft.api.games import game_catalog
 from ringraft.auth.problems import Problem
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
+from ringraft.base.outcomes import first_few
+from ringraft.base.run_name import group_hint
 from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_name
 from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.deletions import all_runs
 from ringraft.state.training.games import STAGE_TYPES
 
 VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
@@ -149,8 +152,10 @@ def namesakes(tables: Tables, key: str) -> list[str]:
     return sorted(run for run in runs - {key} if SEPARATOR in run and game_and_name(run) == game_and_name(key))
 
 
-def namesakes_hint(tables: Tables, key: str) -> str:
-    """Return the end of an error that names the ``namesakes`` of a missing run; empty if it has none."""
+def missing_run_hint(tables: Tables, key: str) -> str:
+    """Return the end of an error that names a missing run's seeds, or else its ``namesakes``; empty if it has none."""
+    if hint := group_hint(key, all_runs(tables)):
+        return hint
     runs = namesakes(tables, key)
     return f"; another variant has a run of that name: write {' or '.join(runs[:NAMES_SHOWN])}" if runs else ""
 
@@ -180,12 +185,12 @@ def used_key(tables: Tables, given: str) -> str:
 
 def _alternatives(tables: Tables, key: str) -> str:
     """The end of an error that says what the variant of an unused key has instead."""
-    if hint := namesakes_hint(tables, key):
+    if hint := missing_run_hint(tables, key):
         return hint
     variant, _, experiment = key.partition(SEPARATOR)
     used = {*tables.configs, *tables.lineages, *tables.datasets}
     others = sorted(one for one in used if one.startswith(variant + SEPARATOR))
     hint = "; its game has no named runs" if experiment else ""
     if others:
-        hint = f"; its game has the runs {', '.join(others[:NAMES_SHOWN])}"
+        hint = f"; its game has the runs {first_few(others, NAMES_SHOWN)}"
     return hint + ("; leave out the name for the run that has none" if variant in used else "")

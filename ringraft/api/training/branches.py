@@ -30,7 +30,8 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
         return ""
     source = model_names.key_of(tables, name, key.partition(SEPARATOR)[0])
     if source is None:
-        raise Problem("not_found", f"/games_from {shown(name)} names no run; `ringraft dataset list` shows them")
+        ending = model_names.seeds_hint(tables, name, _variant(key)) or "; `ringraft dataset list` shows them"
+        raise Problem("not_found", f"/games_from {shown(name)} names no run{ending}")
     if not settings.endless and not games_of(tables, source).totals.items:
         raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
     return source

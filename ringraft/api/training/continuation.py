@@ -61,6 +61,11 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
     kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
     if earlier.class_key != key.partition(SEPARATOR)[0] and share_boards(tables, key, earlier.key):
         kept.pop("games_from", None)  # Games do not pass between variants.
+    return filled_with(tables, kept, body)
+
+
+def filled_with(tables: Tables, kept: Mapping[str, Any], body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a request with those of another loop's settings and parameters that it leaves out."""
     filled = with_defaults(kept, body)
     if "params" in kept:
         game = game_catalog.of_config(tables, body)

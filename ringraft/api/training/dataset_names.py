@@ -6,6 +6,8 @@ from ringraft.api.games import game_catalog, variants
 from ringraft.api.games.variants import NAMES_SHOWN
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
+from ringraft.base.outcomes import first_few
+from ringraft.base.run_name import group_hint
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.state.records import DatasetRecord
 from ringraft.state.training import datasets
@@ -47,6 +49,7 @@ def dataset_of(call: Call) -> DatasetRecord:
     variant, _, experiment = key.partition(SEPARATOR)
     if experiment and key not in tables.datasets:
         known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
-        hint = f"its named runs are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
-        raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
+        hint = f"its named runs are {first_few(known, NAMES_SHOWN)}" if known else "leave the name out"
+        ending = group_hint(key, tables.datasets) or f": {hint}"
+        raise Problem("not_found", f"{variant} has no games under the name {experiment}{ending}")
     return tables.datasets.get(key) or DatasetRecord(key, 0)

@@ -15,7 +15,8 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
-from ringraft.base.run_name import RunName
+from ringraft.base.outcomes import first_few
+from ringraft.base.run_name import RunName, group_hint
 from ringraft.base.schema import ID, Array, Boolean, Checker, Field, Object
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
@@ -127,8 +128,9 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
             already_deleted.append(given)
         else:
             others = sorted(key for key in living if _is_of_same_game(tables, key, min(named)))
-            hint = f"its game has {', '.join(others[: variants.NAMES_SHOWN])}" if others else "see ringraft data usage"
-            raise Problem("not_found", f"there is no run {given}, so nothing was deleted; {hint}")
+            hint = f"its game has {first_few(others, variants.NAMES_SHOWN)}" if others else "see ringraft data usage"
+            ending = group_hint(min(named), living, "add --all-seeds, or name some of its runs") or f"; {hint}"
+            raise Problem("not_found", f"there is no run {given}, so nothing was deleted{ending}")
     return DeleteRuns(tuple(sorted(keys)), by=call.principal.name), already_deleted
 
 
@@ -260,7 +262,7 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
         row["why"] = row["why"] or "it has the same files"
     warnings = [*inventory.warnings, *_backup_warnings(call)]
     if namesakes := sorted({other for key in runs for other in _namesakes(tables, key, living)}.difference(op.keys)):
-        warnings.append(f"these runs of the same name stay: {', '.join(namesakes[: variants.NAMES_SHOWN])}")
+        warnings.append(f"these runs of the same name stay: {first_few(namesakes, variants.NAMES_SHOWN)}")
     return answer | {
         "runs": [_run_view(tables, key) for key in runs],
         "freed": space_view(inventory.freed),

@@ -135,7 +135,8 @@ def _selected(call: Call) -> tuple[str | None, str]:
         raise problem_from_faults([Fault("?config", problem.detail)]) from None
     variant, _, experiment = key.partition(SEPARATOR)
     if experiment and not variants.is_used(tables, key):
-        raise problem_from_faults([Fault("?config", f"there is no run {key}; see `ringraft model list`")])
+        ending = variants.missing_run_hint(tables, key) or "; see `ringraft model list`"
+        raise problem_from_faults([Fault("?config", f"there is no run {key}{ending}")])
     return variant, experiment
 
 

@@ -80,7 +80,8 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
     if game.source == catalog.EXECUTOR and SEPARATOR not in name and _is_well_formed(name):
         return name  # A worker's own executor may have agents of any name.
     hint = catalog.hint(name, [*game.agents, *named], f"give one of {', '.join(game.agents)}, {FORMS}")
-    raise UnknownModel(f"{shown(name)} is no agent of {game.name}, no model and no run that has been started; {hint}")
+    ending = model_names.seeds_hint(tables, name, variant) or f"; {hint}"
+    raise UnknownModel(f"{shown(name)} is no agent of {game.name}, no model and no run that has been started{ending}")
 
 
 def _check_variant(name: str, run: str, variant: str) -> None:

@@ -19,7 +19,16 @@ from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import branches, continuation, generations, league, plans, rollback_games, safeguards
+from ringraft.api.training import (
+    added_seeds,
+    branches,
+    continuation,
+    generations,
+    league,
+    plans,
+    rollback_games,
+    safeguards,
+)
 from ringraft.api.training.loop_names import LOOP, id_of, unfinished_runs
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
@@ -63,7 +72,7 @@ from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 
-BODY = replace(loop.BODY, fields={**league.taking_names(loop.BODY.fields), **continuation.FIELDS})
+BODY = replace(loop.BODY, fields={**league.taking_names(loop.BODY.fields), **continuation.FIELDS, **added_seeds.FIELDS})
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
 CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
 FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
@@ -115,7 +124,10 @@ class Loops(plans.Plans):
         if game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
             raise _needs_upgrade(tables, "a loop without self-play", TRAINER_PLAYS_SINCE)
         key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
-        if body.pop(continuation.KEEP, False):
+        keeps_settings = body.pop(continuation.KEEP, False)
+        if example := body.pop(added_seeds.SAME_AS, None):
+            body = added_seeds.with_settings(tables, key, example, body)
+        elif keeps_settings:
             body = continuation.with_kept(tables, key, body)
         else:
             body = with_defaults(game.loop_defaults, body)
@@ -128,6 +140,8 @@ class Loops(plans.Plans):
     async def _first_op(self, call: Call, name: str, config: Body) -> Op:
         tables = call.node.replica.machine.tables
         settings = LoopSettings.of(config)
+        if added_seeds.SAME_AS in call.body and name not in tables.loops:
+            added_seeds.check(tables, _key_of(config), call.body[added_seeds.SAME_AS], config)
         if why := why_no_windows(tables):
             if settings.endless or loop.needs_dataset(settings):
                 wanted = f"name, endless, from, games_from, window_games, num_games above {GAMES_MAX} "
@@ -166,7 +180,9 @@ class Loops(plans.Plans):
             for name, setting in SETTINGS.items()
             if name in call.body and kind in setting.unused_in
         ]
-        branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
+        branched = []
+        if added_seeds.SAME_AS not in call.body:
+            branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
         sized = self._size_warnings(call, config)
         return super()._warnings(call, config) + idle + sized + branched + safeguards.warnings(call, settings)
 
@@ -178,7 +194,7 @@ class Loops(plans.Plans):
                 for node in (tables.nodes[node_id] for node_id in able_workers(tables, shape)):
                     items_at_once += WHOLE_GPU // max(1, share_of(shape.requirements, node.capabilities, node.slots))
         settings, game = LoopSettings.of(config), game_catalog.of_config(tables, config)
-        if call.request.path.endswith("/start") and not call.body.get(continuation.KEEP):
+        if call.request.path.endswith("/start") and not _takes_earlier_settings(call.body):
             origins = default_origins(settings, game.loop_defaults, call.body)
         else:
             origins = {name: "as the run had it before" for name in SIZES if name not in call.body}
@@ -374,6 +390,10 @@ def _kept_params(params: Mapping[str, Any], given: Body, removed: Sequence[str])
         message = f"has {shown(both[0])}, which params sets; leave it out of one of them"
         raise problem_from_faults([Fault(f"/{REMOVE_PARAMS}", message)])
     return {name: value for name, value in params.items() if name not in given and name not in removed}
+
+
+def _takes_earlier_settings(request: Body) -> bool:
+    return bool(request.get(continuation.KEEP) or request.get(added_seeds.SAME_AS))
 
 
 def _check_version(tables: Tables, request: Body) -> None:

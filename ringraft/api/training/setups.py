@@ -8,6 +8,7 @@ from ringraft.api.games import variants
 from ringraft.api.server.route import Call
 from ringraft.api.work.routes import find_item
 from ringraft.auth.problems import Problem
+from ringraft.base.outcomes import first_few
 from ringraft.base.schema import ID_CHARS_MAX, String, shown
 from ringraft.responses.parts import Json
 from ringraft.state.records import LoopRecord
@@ -30,9 +31,9 @@ def key_of_name(tables: Tables, variant: str, name: str) -> str:
     """Raises Problem if the variant has no such experiment."""
     key, known = joined(variant, "" if name == UNNAMED else name), keys_of(tables, variant)
     if key not in known:
-        names = ", ".join(known[:NAMES_SHOWN])
+        names = first_few(known, NAMES_SHOWN)
         hint = f"its runs are {names}" if known else "start one with `ringraft loop start`"
-        ending = variants.namesakes_hint(tables, key) or f"; {hint}"
+        ending = variants.missing_run_hint(tables, key) or f"; {hint}"
         raise Problem("not_found", f"{variant} has no run {shown(name)}{ending}")
     return key
 

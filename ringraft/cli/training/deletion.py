@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
-from ringraft.base.run_name import RUN_FORM
+from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, echo_err, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import DRY_RUN, YES, Answer, ask_confirmation
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.sizes import size
-from ringraft.client.training import Games, Models
+from ringraft.cli.training.loop_selection import Selection
+from ringraft.cli.training.several_loops import LOOPS_READ
+from ringraft.client.plans import Loops
+from ringraft.client.training import Datasets, Games, Models
 
 if TYPE_CHECKING:
+    from ringraft.client import Client
     from ringraft.responses.deletion import RunsDeleted
 
 PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "states", "records_bytes": "records"}
@@ -28,10 +33,13 @@ PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "stat
 @click.command()
 @click.argument("runs", nargs=-1, required=True, metavar=f"{RUN_FORM}…", shell_complete=completion.configs)
 @click.option("--all-variants", is_flag=True, help="Also those of these names on the other boards and player counts.")
+@click.option("--all-seeds", is_flag=True, help="Instead, the runs that loop start --seeds has made from these names.")
 @DRY_RUN
 @YES
 @cluster_command
-async def delete(target: Target, runs: tuple[str, ...], all_variants: bool, dry_run: bool, yes: bool) -> None:
+async def delete(
+    target: Target, runs: tuple[str, ...], all_variants: bool, all_seeds: bool, dry_run: bool, yes: bool
+) -> None:
     """Delete runs, and free their games and models.
 
     It says what goes and what stays, and asks. What forks, leagues, pins and backups need stays. GAME alone is the run
@@ -41,13 +49,34 @@ async def delete(target: Target, runs: tuple[str, ...], all_variants: bool, dry_
     Examples:
       ringraft delete hex8:wide hex8:narrow --dry-run
     """
-    names = [parse_run(text, takes_generation=False).run for text in runs]
+    arguments = [parse_run(text, takes_generation=False) for text in runs]
+    names = [argument.run for argument in arguments]
+    if all_seeds:
+        names = await _selected_runs(target.client, Selection(all_variants, all_seeds), arguments)
+        all_variants = False
     models = Models(target.client)
     plan = await models.delete(names, all_variants=all_variants, dry_run=True) if dry_run or not yes else None
     if plan is not None and plan["runs"]:
         # Exactly what was shown goes, even if another run of that name starts meanwhile.
         names, all_variants = [row["run"] for row in plan["runs"]], False
     await _confirm_and_delete(plan, partial(models.delete, names, all_variants=all_variants), dry_run=dry_run)
+
+
+async def _selected_runs(client: Client, selection: Selection, arguments: Sequence[RunName]) -> list[str]:
+    """Return the selected runs, which may have outlived their loops or games. Raises CommandFailed, UsageError."""
+    keys = {loop.get("config") for loop in await Loops(client).all(LOOPS_READ, consistency="linearizable")}
+    keys.update(row["dataset"] for row in await Datasets(client).all())
+    keys.update(row["config"] for row in await Models(client).all())
+    runs = [RunName.parse(key) for key in keys if key]
+    names: set[str] = set()
+    for argument in arguments:
+        selected = [run for run in runs if selection.covers(argument, run)]
+        if not selected:
+            missing = f"{selection.words(argument)} selects no run, so nothing was deleted"
+            raise CommandFailed(ExitCode.NOT_FOUND, f"{missing}; see ringraft data usage")
+        selection.check_variants(argument, selected)
+        names.update(run.run for run in selected)
+    return sorted(names)
 
 
 @click.command("delete")

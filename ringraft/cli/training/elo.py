@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import elo_text, even_text, score_text, short_answer
-from ringraft.base.run_name import RunName, players_of
+from ringraft.base.run_name import RunName, group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
@@ -237,7 +237,8 @@ async def _progress_of(target: Target, run: RunName | None) -> tuple[Answer, lis
     if found["config"] not in known:
         namesakes = [key for key in known if run and key.startswith(run.game) and key.endswith(f":{run.name}")]
         others = ", ".join((namesakes or experiments or known)[:5])
-        raise CommandFailed(ExitCode.ERROR, f"{run} has no models; try {others}")
+        ending = group_hint(found["config"], known) or f"; try {others}"
+        raise CommandFailed(ExitCode.ERROR, f"{run} has no models{ending}")
     if experiments and not found["models"]:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
     return found, known

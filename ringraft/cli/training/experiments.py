@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.base.outcomes import elo_text, format_dollars, match_lines, mean_text
-from ringraft.base.run_name import FORM, RUNS_COMPARED_MAX, UNNAMED, RunName
+from ringraft.base.run_name import FORM, RUNS_COMPARED_MAX, UNNAMED, RunName, seed_number
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 Body = Mapping[str, Any]
+PARAMS_PREFIX = "params."
 
 
 async def trained_configs(client: Client) -> list[str]:
@@ -95,7 +97,11 @@ async def compare(
     versions of the code that differ.
 
     Runs that differ only in their seed are a group, and the verdict on groups rests on the scatter between their runs.
-    GAME:NAME also stands for the runs that loop start --seeds has made from it.
+    GAME:NAME also stands for the runs that loop start --seeds has made from it. Each run of a group counts with
+    its best model UP TO GEN.
+
+    --curves has the generations with rating games, so it lacks most that failed their gate. Its GAMES, HOURS and
+    DOLLARS end with that generation's training, and so leave out the matches and self-play that followed.
 
     Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval. The answer rests
     on the games between the two models, which elo match plays. ELO is the estimate of the ratings for generation GEN.
@@ -150,8 +156,10 @@ def _print_difference(found: Body) -> None:
 
 def _print_curves(comparison: Body) -> None:
     """Print a row for each point of each run's curve. A voter of release 0.6 sends no groups, seeds or scores."""
+    differs_by_run = {run["name"]: _differing_values(run, comparison) for run in comparison["experiments"]}
     rows = [
         {"config": run["config"], "group": run.get("group"), "seed": run.get("seed"), "mean_score": None, **point}
+        | {"differs": differs_by_run[run["name"]]}
         for run in comparison["experiments"]
         for point in run["curve"]
     ]
@@ -168,13 +176,23 @@ def _print_curves(comparison: Body) -> None:
     }
     if any(row["mean_score"] is not None for row in rows):
         columns["!MEAN SCORE#"] = "mean_score"
+    for name in dict.fromkeys(name for differs in differs_by_run.values() for name in differs):
+        columns[name] = partial(_differing_cell, name)
     Rows("", columns, f"no run of {comparison['config']} has a model with rating games yet")(rows)
     if comparison["others"]:
-        echo_err(f"Not shown: {', '.join(comparison['others'])}")
+        echo_err(_others_line(comparison))
+
+
+def _differing_cell(name: str, row: Body) -> object:
+    return row["differs"].get(name)
+
+
+def _others_line(comparison: Body) -> str:
+    runs = ", ".join(_run_of(comparison["config"], name) for name in comparison["others"])
+    return f"Other runs, which are compared only if you name them: {runs}"
 
 
 def _print_comparison(found: Body) -> None:
-    has_versions = len({tuple(row["versions"]) for row in found["experiments"] if row.get("versions")}) > 1
     ranked = sorted(
         found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
     )
@@ -190,7 +208,7 @@ def _print_comparison(found: Body) -> None:
         ),
         **interval_columns("+BEHIND#", "difference", is_signed=True),
         "+LOOP": "loop",
-        "!DIFFERS~": lambda row: _differs(row, found["differences"], has_versions=has_versions),
+        "!DIFFERS~": lambda row: _differs(row, found),
         "+GROUP": lambda row: row.get("group"),
         "+SEED#": lambda row: row.get("seed"),
     }
@@ -217,7 +235,7 @@ def _print_groups(groups: list[Body]) -> None:
     columns: dict[str, Cell] = {
         "GROUP": "name",
         "RUNS#": lambda group: len(group["results"]),
-        "GEN#": "generation",
+        "UP TO GEN#": "generation",
         f"!MEAN {'SCORE' if is_score else 'ELO'}#": interval("mean"),
         "BEHIND#": interval("difference"),
         "?RESULTS": results,
@@ -226,16 +244,20 @@ def _print_groups(groups: list[Body]) -> None:
     Rows("", columns)(groups)
 
 
-def _differs(one: Body, differences: Body, *, has_versions: bool) -> str | None:
-    differs = [
-        f"{name}={as_text(one[part][name])}"
-        for part, names in differences.items()
-        for name in names
-        if name in one[part]
-    ]
-    if has_versions and one["versions"]:
-        differs.append(f"version={','.join(map(str, one['versions']))}")
-    return " ".join(differs) or None
+def _differing_values(run: Body, comparison: Body) -> dict[str, Any]:
+    """Return those of a run's values that not all runs share. A parameter is named like ``params.visits``."""
+    names = comparison["differences"]
+    values = {f"{PARAMS_PREFIX}{name}": run["params"][name] for name in names["params"] if name in run["params"]}
+    values |= {name: run["settings"][name] for name in names["settings"] if name in run["settings"]}
+    all_versions = {tuple(row["versions"]) for row in comparison["experiments"] if row.get("versions")}
+    if len(all_versions) > 1 and run["versions"]:
+        values["version"] = ",".join(map(str, run["versions"]))
+    return values
+
+
+def _differs(run: Body, comparison: Body) -> str | None:
+    values = _differing_values(run, comparison)
+    return " ".join(f"{name.removeprefix(PARAMS_PREFIX)}={as_text(value)}" for name, value in values.items()) or None
 
 
 def _hours(hours: float) -> str:
@@ -264,7 +286,9 @@ def _notes(found: Body) -> list[str]:
     lines = _verdict_lines(on_groups) if on_groups else []
     if is_on_models:
         lines += _verdict_lines(verdict)
-    if on_groups is None and verdict["state"] == "clear":
+    if "groups" not in found and any(seed_number(row["name"]) for row in rows):
+        lines.append("This compares single runs. Groups of seeds need release 0.7 on the voters.")
+    elif on_groups is None and verdict["state"] == "clear":
         lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
     for played in found["matches"]:
         lines += _match_lines(played)
@@ -277,7 +301,7 @@ def _notes(found: Body) -> list[str]:
     elif unpriced := [one["name"] for one in rows if one["unpriced_share"]]:
         lines.append(f"The cost of {', '.join(unpriced)} leaves out the machines that have no price.")
     if found["others"]:
-        lines.append(f"Not shown: {', '.join(found['others'])}")
+        lines.append(_others_line(found))
     return lines
 
 

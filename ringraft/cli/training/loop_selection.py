@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.run_name import UNNAMED, RunName, seed_number, with_seed, without_seed
+from ringraft.base.run_name import SEEDS_MAX, UNNAMED, RunName, seed_number, with_seed, without_seed
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import options
 from ringraft.client.training import Datasets, Games
@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 
 START_HELP = "Start one on each board with each number of players. A board as GAME, or num_players, narrows that."
 SELECT_HELP = "Take this run's loop on each board with each number of players. A board as GAME narrows that."
-SEEDS_MAX = 24
-"""Two groups of this size fit into one comparison."""
-SEEDS_HELP = "Start the runs NAME-seed1 to NAME-seedN, each with its own seed. Those that exist stay as they are."
+SEEDS_HELP = "Start the runs NAME-seed1 to NAME-seedN. Those that exist stay, and give their settings to the others."
 CONTINUE_SEEDS_HELP = "Continue each run that --seeds has started."
 SELECT_SEEDS_HELP = "Take the loop of each run that start --seeds has made from this name."
 
@@ -93,9 +91,11 @@ class Selection:
         for variant, request in by_variant.items():
             if not self.takes_seeds:
                 requests[RunName(variant, name)] = request
-            numbers = [seed_number(run.name) or 0 for run in earlier if run.game == variant and self.all_seeds]
-            for number in sorted(numbers) or range(1, self.seeds + 1):
+            existing = sorted(seed_number(run.name) or 0 for run in earlier if run.game == variant)
+            for number in existing if self.all_seeds else range(1, self.seeds + 1):
                 own = _of_seed(request, number)
+                if self.seeds and existing:
+                    own["same_as"] = with_seed(_stem(name), existing[0])
                 requests[RunName(variant, own["name"])] = own
         return requests
 

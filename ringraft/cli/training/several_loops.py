@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ringraft.base.outcomes import RUNS_SHOWN, answer_text
+from ringraft.base.outcomes import answer_text, first_few
 from ringraft.base.run_name import RunName
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
@@ -36,6 +36,7 @@ PAUSE_PER_LOOP_S = 0.1
 """Each further loop delays the polls of ``--wait`` by this, so that many loops send no flood of requests."""
 NOTE_DEADLINE_S = 3.0
 SEED_EXISTS = "each existed already, and keeps its settings and its length; --all-seeds continues ended runs"
+ADDING_NEEDS_UPGRADE = "adding seeds to a group needs release 0.7 on the voters; upgrade them"
 
 Row = dict[str, Any]
 
@@ -75,6 +76,7 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
     """Start a loop for each run of the selection, and return the exit code.
 
     ``--seeds`` leaves the runs that have had a loop as they are, so that it can be repeated, also with a higher number.
+    The added runs get the settings of the first one.
     """
     earlier: dict[RunName, Report] = {}
     if selection.takes_seeds:
@@ -233,7 +235,7 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
         ]
         if siblings:
             words = [action.command, selection.words(argument), *map(shlex.quote, action.arguments)]
-            left_out = f"this left out {plural(len(siblings), 'other loop')}: {_first_few(siblings)}"
+            left_out = f"this left out {plural(len(siblings), 'other loop')}: {first_few(siblings)}"
             echo_err(f"{left_out}\n  for all of them: ringraft loop {' '.join(words)}")
 
 
@@ -245,7 +247,7 @@ async def _selected(
     selected = {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
     if not selected:
         unfinished = [run.run for run, loop in loops.items() if _is_unfinished(loop["state"])]
-        hint = f"the unfinished loops are of {_first_few(unfinished)}" if unfinished else "see ringraft loop list"
+        hint = f"the unfinished loops are of {first_few(unfinished)}" if unfinished else "see ringraft loop list"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{selection.words(argument)} selects no loop; {hint}")
     selection.check_variants(argument, selected)
     return selected
@@ -266,15 +268,13 @@ def _current_by_run(loops: Iterable[Report]) -> dict[RunName, Report]:
     return {RunName.parse(loop["config"]): loop for loop in with_run}
 
 
-def _first_few(names: Sequence[str]) -> str:
-    more = f" and {len(names) - RUNS_SHOWN} more" if len(names) > RUNS_SHOWN else ""
-    return ", ".join(names[:RUNS_SHOWN]) + more
-
-
 def _failure(error: ClientError) -> Row:
     """Return the fields of a row whose request has failed."""
     state = "unknown" if error.outcome == "unknown" else "refused"
-    return {"state": state, "error": error.detail if isinstance(error, ApiError) else str(error)}
+    if not isinstance(error, ApiError):
+        return {"state": state, "error": str(error)}
+    is_field_unknown = error.status == 422 and "same_as" in error.detail
+    return {"state": state, "error": ADDING_NEEDS_UPGRADE if is_field_unknown else error.detail}
 
 
 def _exit_code(errors: Sequence[ClientError], loops_asked: int) -> ExitCode:

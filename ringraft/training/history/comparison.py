@@ -15,7 +15,7 @@ from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run,
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
-from ringraft.training.history.recipes import Recipe, recipe_of
+from ringraft.training.history.recipes import Recipe, deleted_sources, recipe_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
 from ringraft.training.ratings.measured import measured_lead, measured_rounds
@@ -59,7 +59,7 @@ def entry(
         "loop": loop.loop_id if loop else None,
         "state": None if loop is None else "running" if loop.state == ACTIVE else loop.state.lower(),
         "params": {**game.params, **params_of(config)},
-        "settings": learning_settings(config) if loop else {},
+        "settings": learning_settings(config) | deleted_sources(tables, loop) if loop else {},
         "generations": max(line.generations.values(), default=0),
         "best": line.best,
         "best_generation": line.generations.get(line.best or ""),

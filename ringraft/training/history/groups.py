@@ -17,7 +17,7 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringraft.base.outcomes import elo_text, mean_text
-from ringraft.base.run_name import UNNAMED, without_seed
+from ringraft.base.run_name import SEEDS_MAX, UNNAMED, RunName, seed_number, without_seed
 from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
 from ringraft.training.history.comparison import Entry, measured_models, unequal_matches
 from ringraft.training.history.experiments import differing, label
@@ -28,6 +28,9 @@ from ringraft.training.ratings.measured import measured_lead, measured_rounds
 from ringraft.training.ratings.statistics import Interval
 
 NAMES_JOINED: Final = 3
+NO_NAME: Final = "(no name)"
+"""The run without a name, in a group's name. A spreadsheet would read a leading ``-`` as a formula."""
+SEEDS_ADDED: Final = 2
 
 
 class Result(NamedTuple):
@@ -169,7 +172,8 @@ def _names(members: Sequence[Sequence[Entry]]) -> list[str]:
         if len(names) > 1 and not other_stems and groups_by_stem[stem] == 1 and stem != UNNAMED:
             group_names.append(stem)
         else:
-            group_names.append("+".join(names[:NAMES_JOINED]) + ("+…" if names[NAMES_JOINED:] else ""))
+            shown_names = [NO_NAME if name == UNNAMED else name for name in names[:NAMES_JOINED]]
+            group_names.append("+".join(shown_names) + ("+…" if names[NAMES_JOINED:] else ""))
     return group_names
 
 
@@ -256,7 +260,7 @@ def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scal
         sentences = [f"With {runs}, the lead of {top.name} over {closest.name}, {lead}, could be luck."]
         if behind := [rival.name for rival in rivals if leads[rival.name].low > 0]:
             sentences.append(f"Its mean is clearly above that of {', '.join(behind)}.")
-        sentences.append("More seeds narrow the interval.")
+        sentences.append(_advice_on_seeds(top, closest))
         if not scale.is_score and _lead_in_matches(top, closest, scale.ratings) is None:
             sentences.append(
                 "The two groups have not played each other, so their ratings can also hide a difference: "
@@ -270,6 +274,19 @@ def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scal
             return {**verdict, "state": "unconfirmed", "answer": answer, "detail": f"{detail} {doubt}"}
     agreement = "" if scale.is_score else " The games between the groups agree."
     return {**verdict, "state": "clear", "answer": f"{top.name} is stronger", "detail": detail + agreement}
+
+
+def _advice_on_seeds(*groups: Group) -> str:
+    """Return the advice to add seeds, with the commands if ``--seeds`` has started both groups."""
+    numbers = [seed_number(entry.row["name"]) or 0 for group in groups for entry in group.entries]
+    stems = [without_seed(group.entries[0].row["name"]) for group in groups]
+    are_named_alike = all(group.name == stem for group, stem in zip(groups, stems, strict=True))
+    if not are_named_alike or max(numbers) >= SEEDS_MAX:
+        return "More seeds narrow the interval."
+    variant = RunName.parse(groups[0].entries[0].row["config"]).game
+    seeds = min(max(numbers) + SEEDS_ADDED, SEEDS_MAX)
+    commands = " and ".join(f"`ringraft loop start {variant}:{stem} --seeds {seeds}`" for stem in stems)
+    return f"More seeds narrow the interval: {commands} add some."
 
 
 def _doubt_from_matches(top: Group, rival: Group, ratings: Ratings) -> str | None:

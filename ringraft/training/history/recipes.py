@@ -5,7 +5,7 @@ Runs with the same recipe differ only in their seed and their length. ``groups``
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -16,7 +16,7 @@ from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChan
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.training.history.experiments import learning_settings
+from ringraft.training.history.experiments import learning_settings, params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.seeds import derived_seed
 
@@ -64,6 +64,8 @@ class Recipe:
     """Those that came after its first generation."""
     seed: int | None = None
     """That of its first loop. An endless loop has none, because each of its items derives one from its id."""
+    config: Json = field(default_factory=dict)
+    """The loop's config that ``settings`` and ``params`` were read from, without ringraft's defaults."""
 
     def is_like(self, other: Recipe) -> bool:
         """Return whether the two runs are known to differ only in their seed and their length."""
@@ -99,7 +101,8 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
     first_loop = min((own for own in tables.loops.values() if own.key == key), key=lambda own: own.created_wall_ms)
     settings = learning_settings(config, OF_RECIPE)
     if settings:
-        settings |= _starting_point(tables, first_loop, first)
+        settings |= _starting_point(tables, key, settings_of(first_loop).model, first)
+        settings |= deleted_sources(tables, loop)
     on_the_way = (
         _change(number, change) for number, change in recorded if number > first_number and change not in too_late
     )
@@ -110,7 +113,28 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
         params={**game.params, **config["params"]},
         changes=[change for change in on_the_way if change.differences or change.versions],
         seed=_seed_of(first_loop),
+        config=config,
     )
+
+
+def planned_recipe(tables: Tables, key: str, config: Json, game: Description, fork_point: str | None) -> Recipe:
+    """Return the recipe of a new run that would start with this config, and as a fork of ``RUN@N`` if that is given."""
+    settings = learning_settings(config, OF_RECIPE) | _starting_point(tables, key, config.get("model"), None)
+    if fork_point:
+        settings["from"] = fork_point
+    return Recipe(1, (), settings, {**game.params, **params_of(config)}, config=config)
+
+
+def deleted_sources(tables: Tables, loop: LoopRecord) -> Json:
+    """Return a loop's ``from`` and ``games_from`` if their runs were deleted. New runs may have those names now."""
+    sources, settings = {}, settings_of(loop)
+    parent, number = generations.ancestry_of(tables, loop.key).forked_from or ("", 0)
+    if settings.forked_from and generations.is_remains(parent):
+        sources["from"] = f"{parent}@{number}"
+    dataset = tables.datasets.get(loop.key)
+    if settings.games_from and dataset is not None and not dataset.games_from:
+        sources["games_from"] = f"{settings.games_from} (deleted)"
+    return sources
 
 
 def _first_trained(tables: Tables, key: str) -> GenerationRecord | None:
@@ -137,15 +161,16 @@ def _config_before(loop: LoopRecord, later: Sequence[RunChange]) -> Json:
     return config
 
 
-def _starting_point(tables: Tables, first_loop: LoopRecord, first: GenerationRecord | None) -> Mapping[str, Any]:
-    key = first_loop.key
+def _starting_point(
+    tables: Tables, key: str, given_model: str | None, first: GenerationRecord | None
+) -> dict[str, Any]:
     start: Json = {}
     if forked_from := generations.ancestry_of(tables, key).forked_from:
         start["from"] = f"{forked_from[0]}@{forked_from[1]}"
     elif first is not None:
         start["model"] = first.parent_model.hex()
     else:
-        start["model"] = settings_of(first_loop).model or tables.best_model(key).hex()
+        start["model"] = given_model or tables.best_model(key).hex()
     if dataset := tables.datasets.get(key):
         start["imported_items"] = sum(items for _, items in dataset.imports)
     if first is not None:

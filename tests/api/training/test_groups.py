@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.api.finishing import archive
 from tests.api.training.seeded_runs import SMALL, open_lab
 from tests.wording import Naming
 
@@ -51,6 +52,7 @@ async def test_one_lucky_seed_is_no_better_setting(lab):
     await lab.train("single", 990, params={"rate": 5})
     _, verdict = await lab.compare()
     assert (verdict["state"], verdict["top"]) == ("unclear", "fast") and "single" in verdict["warning"]
+    assert verdict["detail"] == Naming("loop start toy_2p:fast --seeds 4", "loop start toy_2p:slow --seeds 4")
 
 
 async def test_the_code_the_starting_point_and_every_setting_but_the_length_set_runs_apart(lab):
@@ -155,3 +157,54 @@ async def test_the_default_runs_come_with_their_other_seeds(lab, monkeypatch):
     for name in ("a-seed1", "b", "a-seed2"):
         await lab.train(name)
     assert await members(lab) == [["a-seed1", "a-seed2"]]
+
+
+async def test_groups_that_no_games_link_get_no_verdict(lab):
+    await lab.train_seeds("fast", (730, 706), **FAST)
+    report = lab.report
+
+    async def report_matches_within_the_run(item):
+        body = await report(item)
+        if item["config"].get("opponent") == "random":
+            body["result"] = {"wins": 0, "draws": 0, "losses": 0, "errors": item["config"]["num_games"]}
+        return body
+
+    lab.report = report_matches_within_the_run
+    for name in ("slow-seed1", "slow-seed2"):
+        await lab.post("/loop/start", board_type="toy", name=name, **SMALL | {"generations": 2})
+        await lab.work()
+    groups, verdict = await lab.compare()
+    assert (verdict["state"], groups["slow"]["mean"], groups["slow"]["difference"]) == ("unlinked", None, None)
+    assert verdict["detail"] == Naming("No rating games link", "ringraft elo match", "toy_2p:slow-seed1")
+
+
+async def test_groups_whose_models_beat_themselves_get_no_verdict(lab, monkeypatch):
+    await lab.train_seeds("fast", (900, 901), **FAST)
+    await lab.train_seeds("slow", (500, 501))
+    best = lab.tables.best_model("toy_2p:fast-seed1").hex()
+    item = {"board_type": "toy", "candidate": best, "opponent": best, "num_games": 400}
+    monkeypatch.setattr(lab, "result_of", lambda *_: {"wins": 300, "draws": 0, "losses": 100})
+    await lab.post("/work/add", work_type="evaluation", config=item)
+    await lab.work()
+    await archive(lab.api.node)
+    groups, verdict = await lab.compare()
+    assert (verdict["state"], groups["slow"]["difference"]) == ("uneven", None) and "themselves" in verdict["detail"]
+
+
+@pytest.mark.parametrize(
+    ("source", "deleted"), [({"from": "toy:parent@1"}, "parent~deleted-"), ({"games_from": "parent"}, "(deleted)")]
+)
+async def test_runs_that_started_from_two_runs_of_one_name_are_no_group(lab, source, deleted):
+    [setting] = source
+    await lab.train("parent")
+    await lab.train_seeds("old", (500, 510), **source)
+    await lab.post("/training/delete", runs=["toy:parent"])
+    await lab.train("parent")
+    await lab.train("new", **source)
+    assert await members(lab) == [["new"], ["old-seed1", "old-seed2"], ["parent"]]
+    comparison = await lab.get("/training/experiments?config=toy&names=new,old-seed1")
+    new, old = (run["settings"][setting] for run in comparison["experiments"])
+    assert new == source[setting] and deleted in old
+    added = {"board_type": "toy", "name": "old-seed3", "same_as": "old-seed1"}
+    status, refusal, _ = await lab.api.post("/loop/start", added)
+    assert status == 409 and "deleted" in refusal["detail"]

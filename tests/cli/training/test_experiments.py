@@ -5,10 +5,11 @@ import csv
 import json
 
 from ringraft.client import plans
+from ringraft.client.ratings import Ratings
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import ok
 from tests.api.training.experiments import HEX, A, B, games, generation, lose_match, step
-from tests.api.training.seeded_runs import open_lab
+from tests.api.training.seeded_runs import SMALL, open_lab
 from tests.api.training.test_versions import Author
 from tests.waiting import until
 
@@ -94,4 +95,37 @@ async def test_groups_get_the_verdict_and_one_table_has_every_curve(run_at, tmp_
         [point] = [point for point in points if point["GENERATION"] == "2"]
         assert [point[name] for name in ("RUN", "SEED", "GAMES", "DOLLARS")] == ["toy_2p:other", "7", "20", ""]
         assert (points[0]["GROUP"], round(float(points[0]["ELO"])), float(point["HOURS"]) > 0) == ("fast", 730, True)
+        assert [(row["params.rate"], row["version"]) for row in (points[0], point)] == [("9", "1"), ("1", "2")]
+        assert "UP TO GEN" in stdout and "name them: toy_2p:other" in stdout
         assert "--curves is for whole runs" in (await run("toy:other@1", "toy:other@2", "--curves"))[2]
+
+
+async def test_the_unnamed_run_has_a_readable_group_and_voters_of_release_0_6_send_none(run_at, tmp_path, monkeypatch):
+    async with open_lab(tmp_path) as lab:
+
+        def run(*words):
+            return asyncio.to_thread(run_at, lab.api.node.url, "elo", "compare", "toy", *words)
+
+        async def groups_of_curves():
+            points = csv.DictReader((await run("--curves", "-o", "csv"))[1].splitlines())
+            return [(point["GROUP"], point["params.rate"]) for point in points]
+
+        await lab.post("/loop/start", board_type="toy", **SMALL)
+        await lab.train_seeds("fast", (730, 706), params={"rate": 9})
+        assert await groups_of_curves() == [("(no name)", "1"), ("fast", "9"), ("fast", "9")]
+
+        compare = Ratings.compare
+
+        async def compare_without_groups(*arguments, **options):
+            comparison = await compare(*arguments, **options)
+            del comparison["groups"], comparison["group_verdict"]
+            for row in comparison["experiments"]:
+                del row["group"], row["seed"], row["versions"]
+                for point in row["curve"]:
+                    del point["mean_score"]
+            return comparison
+
+        monkeypatch.setattr(Ratings, "compare", compare_without_groups)
+        assert await groups_of_curves() == [("", "1"), ("", "9"), ("", "9")]
+        code, stdout, stderr = await run()
+        assert code == 0 and "fast-seed2" in stdout and "Groups of seeds need release 0.7" in stdout, stderr

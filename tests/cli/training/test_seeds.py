@@ -19,6 +19,7 @@ async def lab(tmp_path, run_at, monkeypatch):
     monkeypatch.setattr(several_loops, "PAUSE_PER_LOOP_S", 0)
     async with open_lab(tmp_path, players="[2, 3]") as lab:
         lab.loop = lambda *words: asyncio.to_thread(run_at, lab.api.node.url, "loop", *words)
+        lab.run = lambda *words: asyncio.to_thread(run_at, lab.api.node.url, *words)
         yield lab
 
 
@@ -86,3 +87,89 @@ async def test_seeds_need_no_name_and_bad_requests_start_nothing(lab):
     assert [*await states(lab, "start", "toy", "--seeds", "2", "num_players=3")] == ["toy_3p:seed1", "toy_3p:seed2"]
     assert [*await states(lab, "cancel", "toy", "--all-seeds")] == ["toy_3p:seed1", "toy_3p:seed2"]
     assert [*await states(lab, "start", "hex5:h", "--seeds", "1")] == ["hex5_2p:h-seed1"]
+
+
+async def group_runs(lab):
+    return {name: len(group["runs"]) for name, group in (await lab.compare())[0].items()}
+
+
+@pytest.mark.parametrize("settings", [(), ("from=toy:parent@1",), ("games_from=parent",), ("model=toy:parent@1",)])
+async def test_added_seeds_get_the_settings_and_the_length_of_their_group(lab, settings):
+    await lab.train("parent")
+    for selector in ("--seeds=1", "--all-seeds"):
+        start = [word for word in settings if selector != "--all-seeds" or word.startswith("games_from")]
+        await states(lab, "start", "toy:a", selector, 'params={"rate": 9}', *SMALL, *start)
+        await lab.work()
+    assert [*(await states(lab, "start", "toy:a", "--seeds", "2")).values()] == ["done", "started"]
+    await lab.work()
+    assert await group_runs(lab) == {"a": 2, "parent": 1}
+    first, added = (await lab.get("/training/experiments?config=toy&names=a"))["experiments"]
+    assert (added["params"]["rate"], added["generations"]) == (9, first["generations"])
+
+
+async def test_an_added_seed_that_would_differ_is_refused_with_the_difference(lab):
+    await states(lab, "start", "toy:a", "--seeds", "1", 'params={"rate": 9}', *SMALL)
+    await lab.work()
+
+    async def refusal(*settings):
+        code, stdout, _ = await lab.loop("start", "toy:a", "--seeds", "2", *settings, "--json")
+        assert code != 0 and len({loop.key for loop in lab.tables.loops.values()}) == 1
+        return json.loads(stdout)["items"][1]["error"]
+
+    assert await refusal('params={"rate": 3, "depth": 2}', "num_games=20") == Naming(
+        "params.rate is 3 instead of 9", "num_games is 20 instead of 10"
+    )
+    await lab.add(agents="[random]", players="[2, 3]", train='{command: [learn, "{files_list}", "{model}"]}')
+    assert "version is 2 instead of 1" in await refusal()
+    await lab.train("a-seed1", params={"rate": 5})
+    assert "params.rate from 9 to 5" in await refusal()
+
+
+async def test_seeds_start_and_are_added_on_every_board(lab):
+    await lab.add(name="discs", agents="[random]", params="{rate: 1, size: 1}", boards="{a: {size: 7}, b: {size: 8}}")
+    runs = [f"discs.{board}_2p:e-seed{number}" for board in "ab" for number in (1, 2)]
+    await states(lab, "start", "discs:e", "--seeds", "1", "--all-variants", "endless=true", 'params={"rate": 9}')
+    started = await states(lab, "start", "discs:e", "--seeds", "2", "--all-variants")
+    assert started == dict(zip(runs, ["running", "started"] * 2, strict=True))
+    for board in "ab":
+        [group] = (await lab.get(f"/training/experiments?config=discs.{board}"))["groups"]
+        assert group["runs"] == ["e-seed1", "e-seed2"]
+    assert [*await states(lab, "cancel", "discs:e", "--all-seeds", "--all-variants")] == runs
+    assert "--all-variants" in (await lab.run("delete", "discs:e", "--all-seeds", "--yes"))[2]
+    deleted = json.loads((await lab.run("delete", "discs:e", "--all-seeds", "--all-variants", "--yes", "--json"))[1])
+    assert [row["run"] for row in deleted["runs"]] == runs
+
+
+async def test_a_command_that_gets_a_group_names_its_runs_and_delete_takes_them_all(lab, monkeypatch):
+    await lab.train_seeds("a", (500, 510))
+    await lab.train("ab-seed1")
+    for command in (
+        "delete toy:a --dry-run",
+        "elo match toy:a toy:ab-seed1",
+        "elo progress toy:a",
+        "elo compare toy:a@1 toy:ab-seed1@1",
+        "model list toy:a",
+        "model download toy:a",
+        "dataset show toy:a",
+        "loop start toy:fork from=toy:a@1",
+        "loop start toy:big games_from=a",
+    ):
+        code, _, stderr = await lab.run(*command.split())
+        assert code != 0 and stderr == Naming("group of seeds", "toy_2p:a-seed1, toy_2p:a-seed2"), command
+    monkeypatch.setattr("ringraft.api.games.variants.NAMES_SHOWN", 1)
+    assert "toy_2p:a-seed1 and 2 more" in (await lab.run("delete", "toy:typo", "--dry-run"))[2]
+    assert "selects no run" in (await lab.run("delete", "toy:a", "toy:typo", "--all-seeds", "--yes"))[2]
+    assert (await lab.run("delete", "toy:a", "--all-seeds", "--yes"))[0] == 0
+    assert await group_runs(lab) == {"ab-seed1": 1}
+
+
+async def test_voters_of_release_0_6_start_seeds_but_cannot_add_any(lab, monkeypatch):
+    start = plans.Loops.start
+
+    def start_with_unknown_field(loops, request):
+        return start(loops, {name.replace("same_as", "same_as_"): value for name, value in request.items()})
+
+    monkeypatch.setattr(plans.Loops, "start", start_with_unknown_field)
+    await states(lab, "start", "toy:a", "--seeds", "2", *SMALL)
+    code, stdout, _ = await lab.loop("start", "toy:a", "--seeds", "3")
+    assert code != 0 and "needs release 0.7" in stdout
