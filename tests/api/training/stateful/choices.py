@@ -154,6 +154,7 @@ CHOSEN_BY_ACTIONS = ("board_type", "num_players", "name", "endless", "from", "ga
 IRRELEVANT_SETTINGS = {
     "in a registered game it is a parameter, as epochs is": ("simulations", "first_simulations"),
     "it acts on ratings, which need far more games; bench.month tries it": ("on_collapse", "on_plateau"),
+    "it only fills the request with settings that are drawn": ("same_as",),
 }
 
 
