@@ -30,7 +30,7 @@ def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_c
     failed = cluster.cli("loop", "start", "board_type=mend", "name=a", "generations=1", *SMALL, "--wait", code=3)
     cluster.catch_up()
     [loop] = [row["id"] for row in cluster.get("n1", "/loop/list").ok()["items"] if row["name"] == "a"]
-    assert "ringraft loop resume mend_2p:a" in failed.stderr
+    assert "ringraft game add" in failed.stderr and "ringraft loop resume mend_2p:a" in failed.stderr
     assert f"{loop} failed: no game of the match finished" in cluster.cli("status").stdout
     assert cluster.get("n1", "/models/mend_2p:a").ok()["model"] is None
     cluster.add_game("mend")

@@ -1,6 +1,6 @@
 """Which loops a command stands for when it takes several. ``several_loops`` acts on them.
 
-A selector is an option that widens the command's run, to the game's other variants or to the run's seeds.
+A selector is an option that widens the command's run, to the game's other variants, the run's seeds or all runs.
 Each is a field of ``Selection``, whose methods hold all that differs between selectors.
 """
 
@@ -26,6 +26,7 @@ SELECT_HELP = "Take this run's loop on each board with each number of players. A
 SEEDS_HELP = "Start the runs NAME-seed1 to NAME-seedN. Those that exist stay, and give their settings to the others."
 CONTINUE_SEEDS_HELP = "Continue each run that --seeds has started."
 SELECT_SEEDS_HELP = "Take the loop of each run that start --seeds has made from this name."
+ALL_RUNS_HELP = "Take the loop of every run of GAME, on each board with each number of players."
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,7 @@ class Selection:
     """Whether it takes the runs that ``--seeds`` has made from the name, in place of the run itself."""
     seeds: int = 0
     """For a start: the number of such runs that are to exist."""
+    all_runs: bool = False
 
     @classmethod
     def widest(cls, run: RunName) -> tuple[Selection, RunName]:
@@ -46,7 +48,7 @@ class Selection:
 
     @property
     def is_several(self) -> bool:
-        return self.all_variants or self.takes_seeds
+        return self.all_variants or self.takes_seeds or self.all_runs
 
     @property
     def takes_seeds(self) -> bool:
@@ -54,12 +56,14 @@ class Selection:
 
     def words(self, argument: RunName) -> str:
         """Return the selection as it is typed after a command."""
-        options = {"--all-variants": self.all_variants, "--all-seeds": self.takes_seeds}
+        options = {"--all-variants": self.all_variants, "--all-seeds": self.takes_seeds, "--all-runs": self.all_runs}
         return " ".join([argument.run, *(option for option, is_given in options.items() if is_given)])
 
     def covers(self, argument: RunName, run: RunName) -> bool:
-        """Return whether it takes the loop of ``run``, which has a whole variant as its game."""
-        is_named = run.name == argument.name
+        """Return whether it takes the loop of ``run``, which has a whole variant as its game. Raises UsageError."""
+        if self.all_runs and argument.name is not None:
+            raise click.UsageError(f"--all-runs takes a game, and {argument.run} is one run; write {argument.game}")
+        is_named = self.all_runs or run.name == argument.name
         if self.takes_seeds:
             is_named = seed_number(run.name) is not None and _stem(run.name) == _stem(argument.name)
         return is_named and _names_variant(argument.game, run.game)
@@ -67,7 +71,7 @@ class Selection:
     def check_variants(self, argument: RunName, runs: Iterable[RunName]) -> None:
         """Raise UsageError if the covered runs are of several variants, although only one was asked for."""
         variants = sorted({run.game for run in runs})
-        if len(variants) > 1 and not self.all_variants:
+        if len(variants) > 1 and not (self.all_variants or self.all_runs):
             fix = f"write one, as in {RunName(variants[0], argument.name)}, or add --all-variants"
             raise click.UsageError(f"{argument.run} has seeds in {', '.join(variants)}; {fix}")
 
@@ -108,13 +112,16 @@ def selecting(*, starts: bool = False) -> Callable[[Callable[..., Any]], Callabl
     ]
     if starts:
         selectors.insert(1, click.option("--seeds", type=click.IntRange(1, SEEDS_MAX), metavar="N", help=SEEDS_HELP))
+    else:
+        selectors.append(click.option("--all-runs", is_flag=True, help=ALL_RUNS_HELP))
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
         def with_selection(all_variants: bool, all_seeds: bool, seeds: int | None = None, **given: Any) -> Any:
             if seeds and all_seeds:
                 raise click.UsageError("--seeds starts new runs, and --all-seeds continues earlier ones; give one")
-            return function(selection=Selection(all_variants, all_seeds, seeds or 0), **given)
+            selection = Selection(all_variants, all_seeds, seeds or 0, given.pop("all_runs", False))
+            return function(selection=selection, **given)
 
         return options(selectors)(with_selection)
 

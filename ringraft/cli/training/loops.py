@@ -306,6 +306,7 @@ def _summary(report: Report) -> list[str]:
     if report.get("failed_item"):
         lines.append(f"See why: ringraft work logs {report['failed_item']}")
         lines.append(f"Run it on this machine: ringraft work reproduce {report['failed_item']}")
+        lines.append("If you change the game's code, send it: ringraft game add DIR")
         lines.append(f"After the fix: ringraft loop resume {report.get('config') or report['id']}")
         if best and not history and ".play." in report["failed_item"]:
             lines.append("If the game cannot load that model, start a loop with model=null to replace it.")
@@ -347,7 +348,8 @@ ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
 {ABOUT_RUNS}
 
 A loop advances a run. The commands act on the run's unfinished loop, or else on its newest, and take a loop's id too.
-With --all-variants they act on that run of each variant, and with --all-seeds on each of its seeds.
+With --all-variants they act on that run of each variant, with --all-seeds on each of its seeds, and with --all-runs on
+every run of the game.
 
 If a loop fails, "loop status" says why: fix the cause, send changed code with "game add", and use "loop resume". If its
 models got worse, use "loop recover"."""
@@ -396,11 +398,12 @@ async def status(target: Target, plan_id: str, selection: Selection) -> None:
 
 @loop.command(help=plans.cancel_help(KIND))
 @ID_ARGUMENT
+@click.argument("others", nargs=-1, metavar=f"[{RUN_FORM}]…", shell_complete=completion.configs)
 @selecting()
 @cluster_command
-async def cancel(target: Target, plan_id: str, selection: Selection) -> int:
-    if selection.is_several:
-        return await several_loops.steer(target.client, several_loops.CANCEL, selection, parse_run(plan_id))
+async def cancel(target: Target, plan_id: str, others: tuple[str, ...], selection: Selection) -> int:
+    if selection.is_several or others:
+        return await several_loops.steer(target.client, several_loops.CANCEL, selection, plan_id, *others)
     before = await Loops(target.client).status(plan_id, consistency="linearizable")
     await plans.cancel_plan(target.client, KIND, {"id": plan_id, **before})
     await several_loops.note_siblings(target.client, several_loops.CANCEL, before.get("config"))
@@ -434,7 +437,7 @@ async def _steer(
 ) -> int:
     """Act on the selected loops and return the exit code. ``message`` gets a single loop's title and answer."""
     if selection.is_several:
-        return await several_loops.steer(client, action, selection, parse_run(plan_id))
+        return await several_loops.steer(client, action, selection, plan_id)
     answer = await action.send(Loops(client), plan_id)
     warn(answer.get("warnings", ()))
     render(answer, message(_title(answer), answer))

@@ -18,6 +18,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Cell, Rows
+from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.training import plans
 from ringraft.cli.training.loop_selection import Selection, argument_of
 from ringraft.cli.training.plans import Kind, Report
@@ -162,12 +163,24 @@ def _note_unfinished(rows: Sequence[Row], selected: str) -> None:
         echo_err("\n  ".join(["nothing was cancelled, so these loops go on:", *lines]))
 
 
-async def steer(client: Client, action: Action, selection: Selection, argument: RunName) -> int:
-    """Apply the action to each selected loop that needs it, and return the exit code."""
+async def steer(client: Client, action: Action, selection: Selection, *names: str) -> int:
+    """Apply the action to each selected loop that needs it, and return the exit code.
+
+    ``names`` are runs, or without a selector also ids of loops. An unknown one raises before any loop is changed.
+    """
+    loops: list[Report] = []
+    for name in names:
+        if selection.is_several:
+            loops += (await _selected(client, selection, parse_run(name), consistency="linearizable")).values()
+        else:
+            loops.append(await Loops(client).status(name, consistency="linearizable"))
+    return await _steer_each(client, action, _current_by_run(loops))
+
+
+async def _steer_each(client: Client, action: Action, loops: Mapping[RunName, Report]) -> int:
     rows: list[Row] = []
     errors: list[ClientError] = []
     warnings: dict[str, Sequence[str]] = {}
-    loops = await _selected(client, selection, argument, consistency="linearizable")
     for run, loop in loops.items():
         row: Row = {"variant": run.game, "run": run.run, "id": loop["id"], "state": loop["state"]}
         row |= {"is_changed": False, "error": None}

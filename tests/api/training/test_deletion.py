@@ -287,3 +287,19 @@ async def test_a_file_of_two_deleted_runs_counts_once_as_waiting(cluster):
             await delete(api, run)
     expired = await expiring(cluster)
     assert (await cluster.get("/data/usage"))["deleted"]["waiting_bytes"] == 100 * len(expired)
+
+
+async def test_a_refusal_counts_what_uses_the_runs_and_has_one_command_for_their_loops(api):
+    loops = [(await ok(api.post("/loop/start", HEX | {"name": name, "endless": True})))["id"] for name in "abc"]
+    refusal = (await api.post(PATH, {"runs": ["hex5:a", "hex5:b"]}))[1]["detail"]
+    assert refusal == Naming("2 loops", f"loop cancel {' '.join(sorted(loops[:2]))}")
+    await ok(api.post("/work/add", {"work_type": "selfplay", "config": HEX, "work_id": "mine"}))
+    refusal = (await api.post(PATH, {"game": "hex5", "dry_run": True}))[1]["detail"]
+    assert refusal == Naming("3 loops", "loop cancel hex5 --all-runs", "1 more", "work cancel mine")
+
+
+async def test_a_deleted_game_leaves_the_priorities_at_once(api):
+    await generation(api, "a", A)
+    api.node.cluster.append(Command(ops.SetFactors((), (("hex5_2p", 20, ()), ("hex8_2p", 20, ())))))
+    await delete(api, game="hex5")
+    assert await listed(api, "/priorities", "config") == ["hex8_2p"]

@@ -158,3 +158,21 @@ def test_ctrl_c_during_the_wait_for_one_loop_says_how_to_end_it(node, loop):
     node.answers["GET", "/loop/status"] = lambda *_: os.kill(os.getpid(), signal.SIGINT) or (200, {"state": "paused"})
     code, _, stderr = loop("start", "toy.a:f", "--wait")
     assert (code, stderr) == (130, Naming("goes on", "ringraft loop cancel loop-toy.a_2p:f"))
+
+
+@pytest.mark.parametrize(
+    ("words", "runs"),
+    [
+        ("toy --all-runs", RUNS + STRANGERS[:2]),
+        ("toy.b --all-runs", RUNS[2:]),
+        ("loop-toy.a_3p:e toys_2p:e toy.a_3p:e", [RUNS[1], "toys_2p:e"]),
+        ("toy.b:e toy:else --all-variants", [*RUNS[2:], "toy.a_2p:else"]),
+    ],
+)
+def test_one_cancel_ends_the_loops_of_a_game_or_of_several_runs(node, loop, words, runs):
+    assert (loop("cancel", *words.split())[0], node.runs_in("cancelled")) == (0, runs)
+
+
+@pytest.mark.parametrize(("words", "code"), [("toy:e --all-runs", 2), ("toy:e toy:typo --all-variants", 4)])
+def test_a_cancel_with_a_wrong_argument_ends_nothing(node, loop, words, code):
+    assert (loop("cancel", *words.split())[0], node.runs_in("cancelled")) == (code, [])

@@ -91,8 +91,8 @@ def why_not(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Rej
         return Rejected("conflict", f"{min(new)} has begun meanwhile: send the request again")
     if sum(not other.is_done for other in tables.deletions.values()) >= DELETIONS_MAX:
         return Rejected("queue_full", f"{DELETIONS_MAX} deletions are under way, which is the limit: try again shortly")
-    if (user := next(_users(tables, keys), None)) is not None:
-        return Rejected("conflict", user)
+    if (refusal := _why_in_use(tables, keys, op.game)) is not None:
+        return Rejected("conflict", refusal)
     for key in sorted(keys):
         for follower in (other for other in trainers_on(tables, key) if other not in keys):
             if isinstance(takeover := branch.set_games_from(tables, ops.SetGamesFrom(follower, ""), at), Rejected):
@@ -100,25 +100,40 @@ def why_not(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Rej
     return None
 
 
-def _users(tables: TrainingTables, keys: Collection[str]) -> Iterator[str]:
-    """Yield each thing that uses one of the runs, with the command that ends it."""
+def _why_in_use(tables: TrainingTables, keys: Collection[str], game_name: str) -> str | None:
+    """Return what uses the runs first, with the command that ends it, and how much else does. None if nothing does."""
+    training = sorted(name for name, loop in tables.loops.items() if loop.key in keys and not loop.has_ended)
+    users = list(_other_users(tables, keys, training))
+    if len(training) == 1:
+        name = training[0]
+        users.insert(0, f"{name} still trains {tables.loops[name].key}: run 'ringraft loop cancel {name}' first")
+    elif training:
+        selected = f"{game_name} --all-runs" if game_name else " ".join(training)
+        subject = f"{len(training)} loops still train {game_name or 'these runs'}"
+        users.insert(0, f"{subject}: run 'ringraft loop cancel {selected}' first")
+    if len(users) > 1:
+        return f"{users[0]}; after that, {len(users) - 1} more to end, beginning with this: {users[1]}"
+    return users[0] if users else None
+
+
+def _other_users(tables: TrainingTables, keys: Collection[str], training: Collection[str]) -> Iterator[str]:
+    """Yield each thing that uses the runs and outlasts the loops ``training``, with the command that ends it."""
     for name, loop in sorted(tables.loops.items()):
-        if loop.key in keys and not loop.has_ended:
-            yield f"{name} still trains {loop.key}: run 'ringraft loop cancel {name}' first"
         source = tables.datasets[loop.key].games_from if loop.key in tables.datasets else ""
         if source in keys and loop.key not in keys and loop.state not in (DONE, CANCELLED):
             fix = f"run 'ringraft loop set {name} games_from=null' first, so that it plays its own"
             yield f"{name} trains {loop.key} on the games of {source}: {fix}"
     for _, campaign in sorted(tables.campaigns.items()):
-        if (key := key_of(campaign.order)) in keys and not campaign.has_ended:
+        if (key := key_of(campaign.order)) in keys and not campaign.has_ended and campaign.order.loop not in training:
             name = campaign.campaign_id
             yield f"the campaign {name} uses {key}: run 'ringraft campaign cancel {name}' first"
     for _, schedule in sorted(tables.schedules.items()):
         if (key := key_of(schedule.order.item)) in keys:
             name = schedule.schedule_id
             yield f"the schedule {name} uses {key}: run 'ringraft schedule delete {name}' first"
-    if (count := sum(len(_unfinished_ids(tables, key)) for key in keys)) > CANCELLED_MAX:
+    if not training and (count := sum(len(_unfinished_ids(tables, key)) for key in keys)) > CANCELLED_MAX:
         yield f"these runs have {count} unfinished items: wait for them, or end them with 'ringraft work cancel'"
+        return
     for item in unfinished_items(tables, keys):
         if not loops.loop_id_of(tables, item):
             name, group = item.spec.work_id, item.spec.new.group
@@ -324,7 +339,7 @@ def _without_names(tables: TrainingTables, key: str) -> Records:
 def _without_variant(tables: TrainingTables, key: str) -> Records:
     """Remove what all runs of a variant share, if ``key`` is a variant."""
     names: list[RecordId] = [("result_exclusions", key), ("agent_names", key)]
-    names += [("weight", ("config", key)), ("factor", ("curriculum", key))]
+    names += [("weight", ("config", key)), ("factor", ("curriculum", key)), ("factor", ("config", key))]
     names += [("fault", name) for name in sorted(tables.faults) if name[1] == key]
     return _removing(tables, names)
 
