@@ -2,7 +2,7 @@
 
 from typing import TypedDict
 
-from ringraft.responses.parts import Json, RunChange
+from ringraft.responses.parts import Json, RunChange, Time
 from ringraft.responses.play import PlayStats
 from ringraft.responses.ratings import Interval, Words
 from ringraft.responses.training import Generation, NamedModel
@@ -15,6 +15,13 @@ class GenerationDetails(Generation):
     games: int
     """Those of its matches."""
     is_provisional: bool
+    is_anchored: bool
+    trained_at: Time | None
+    """For a fork's first model, that of the original."""
+    bundle: str | None
+    """The code of its `version`, while the game has that."""
+    seed: int | None
+    """That of its loop. An endless loop has none."""
     losses: dict[str, float]
     train_stats: dict[str, float | str]
     """The ``stats`` of its training. A number that is not finite is ``NaN``, ``Infinity`` or ``-Infinity``."""

@@ -205,6 +205,9 @@ def test_the_training_of_an_endless_loop_with_a_lag_is_repeated(toy):
     item = eventually(second_training)
     toy.cli("loop", "cancel", loop)
     assert seen(toy.reproduce(item, "--yes").stderr) == seen(toy.log(item))
+    download = toy.cli("model", "download", "endless@1", "--info", "--to", toy.home / "model", "--json")
+    info = json.loads(Path(json.loads(download.stdout)["info"]).read_text())
+    assert (info["bundle"], info["seed"]) == (item["game"]["bundle"], None)
 
 
 def test_a_warm_program_gets_the_same_request(toy):

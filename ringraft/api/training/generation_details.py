@@ -16,12 +16,18 @@ from ringraft.base.schema import NAME, Field, Integer
 from ringraft.games.arguments import GENERATION
 from ringraft.responses.generations import DetailedGenerations, GenerationDetails, GenerationsCompared, RatedGeneration
 from ringraft.responses.ratings import Words
+from ringraft.state.records import GenerationRecord
+from ringraft.state.tables import Tables
+from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.training.deletions import deleted_wall_ms
-from ringraft.training.history.changes import changes_view, settings_at
+from ringraft.state.training.deletions import deleted_wall_ms, variant_of
+from ringraft.state.training.games import versions_of
+from ringraft.state.view import rfc3339
+from ringraft.training.history.changes import changes_view, original, settings_at
 from ringraft.training.history.lines import UNTRAINED, Line
 from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import details_of
+from ringraft.training.history.recipes import seed_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.measured import measured_lead, measured_rounds
 from ringraft.training.ratings.points import lead_of
@@ -47,6 +53,7 @@ async def list_details(call: Call) -> DetailedGenerations:
         number = row["generation"]
         rating = line.rated.get(row["model"])
         details = trained.get(row["model"], UNTRAINED)
+        training = original(tables, key, number)
         rows.append(
             {
                 **row,
@@ -55,6 +62,10 @@ async def list_details(call: Call) -> DetailedGenerations:
                 "error": rating.error if rating else None,
                 "games": rating.games if rating else 0,
                 "is_provisional": rating is not None and rating.is_provisional,
+                "is_anchored": rating is not None and rating.is_anchored,
+                "trained_at": rfc3339(training.wall_ms) if training and training.work_id else None,
+                "bundle": _bundle_of(tables, training) if training else None,
+                "seed": _loop_seed_of(tables, training) if training else None,
                 "losses": details["losses"],
                 "train_stats": details["train_stats"],
                 "stats": stats.get(number),
@@ -65,6 +76,16 @@ async def list_details(call: Call) -> DetailedGenerations:
         )
         await asyncio.sleep(0)
     return {"config": key, "items": rows, "next": page["next"]}
+
+
+def _bundle_of(tables: Tables, generation: GenerationRecord) -> str | None:
+    versions = versions_of(tables, registered_name(tables, variant_of(generation.key)))
+    return next((game.bundle.hex() for game in versions if game.version == generation.game_version), None)
+
+
+def _loop_seed_of(tables: Tables, generation: GenerationRecord) -> int | None:
+    loops = (loop for loop in tables.loops.values() if generation.work_id.startswith(f"{loop.loop_id}."))
+    return next(map(seed_of, loops), None)
 
 
 async def compare(call: Call) -> GenerationsCompared:

@@ -27,6 +27,8 @@ FORMAT: Final = "ringraft-model-info"
 BYTES_MAX: Final = 1 << 20
 """A larger file of that name is not read, and counts as the user's."""
 PARAMS_PREFIX: Final = "params."
+LABELS: Final = {"generation": "generation", "params": "parameters", "bundle": "code's hash", "elo": "rating"}
+"""The fields that the command's note speaks of."""
 
 Row = Mapping[str, Any]
 
@@ -55,13 +57,36 @@ async def read_info(client: Client, sha256: str, config: str | None, generation:
         "model": sha256,
         "run": config,
         "generation": generation,
+        "forked_from": await _fork_point(client, config),
+        "trained_at": details.get("trained_at"),
         "version": details.get("version"),
+        "bundle": details.get("bundle"),
+        "seed": details.get("seed"),
         "params": {name.removeprefix(PARAMS_PREFIX): value for name, value in params.items()} or None,
         "settings": {name: value for name, value in settings.items() if name not in params} or None,
-        "elo": _elo(rated),
+        "elo": _elo(rated, await _anchor(client, config)),
         "points": await _points(client, config, generation),
         "downloaded_at": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
     }
+
+
+def describe(info: Row, path: Path) -> str:
+    """Return a note that names what the file has of a model, and what it lacks."""
+    has = [label for name, label in LABELS.items() if info[name] is not None]
+    lacks = [label for name, label in LABELS.items() if info[name] is None]
+    note = f"{path} has its {', '.join(['hash', *has])}"
+    return f"{note}; the cluster has no record of its {', '.join(lacks)}" if lacks else note
+
+
+async def _fork_point(client: Client, config: str | None) -> dict[str, Any] | None:
+    """Return the run and the generation that a fork began with. A deleted run's name may be another's by now."""
+    from ringraft.state.training.generations import REMAINS_MARK
+
+    run = await if_found(Models(client).get(config)) if config else {}
+    if not (point := run.get("forked_from")):
+        return None
+    name, mark, _ = point["config"].partition(REMAINS_MARK)
+    return {"run": name.removesuffix(":"), "generation": point["generation"], "is_deleted": bool(mark)}
 
 
 async def _origin(client: Client, sha256: str) -> tuple[str | None, int | None]:
@@ -85,8 +110,14 @@ async def _leaderboard_row(client: Client, sha256: str, config: str | None) -> R
     return max(rows, key=lambda row: row["games"], default={})
 
 
-def _elo(rated: Row) -> dict[str, Any] | None:
-    """Return a rating with its 95 % interval."""
+async def _anchor(client: Client, config: str | None) -> Row | None:
+    """Return the agent whose rating is fixed on the scale of a run's variant, with that rating."""
+    rows = await Ratings(client).all(config.partition(":")[0]) if config else []
+    return next(({"agent": row["agent"], "elo": row["elo"]} for row in rows if row["is_pinned"]), None)
+
+
+def _elo(rated: Row, anchor: Row | None) -> dict[str, Any] | None:
+    """Return a rating with its 95 % interval, and the fixed rating of its scale if games link it to that."""
     if rated.get("elo") is None:
         return None
     return {
@@ -95,6 +126,7 @@ def _elo(rated: Row) -> dict[str, Any] | None:
         "high": round(rated["elo"] + rated["error"], 1),
         "games": rated["games"],
         "is_provisional": rated.get("is_provisional", False),
+        "anchor": anchor if rated.get("is_anchored") else None,
     }
 
 

@@ -177,19 +177,19 @@ async def download(target: Target, run: RunName, to: Path, wants_info: bool | No
     sha256, config, generation = await _named(target.client, run)
     with local_files():
         path = await get_model(target.client, sha256, to)
-    info_path, written, exit_code = model_info.path_beside(path), None, ExitCode.OK
+    info_path, written, note, exit_code = model_info.path_beside(path), None, "", ExitCode.OK
     writes_info = model_info.is_typed_at_prompt() if wants_info is None else wants_info
     try:
         with local_files():
             if model_info.is_ours(info_path):
                 await asyncio.to_thread(info_path.unlink)  # It describes the model that had this name before.
             if writes_info:
-                model_info.write_info(info_path, await model_info.read_info(target.client, sha256, config, generation))
-                written = str(info_path)
+                info = await model_info.read_info(target.client, sha256, config, generation)
+                model_info.write_info(info_path, info)
+                written, note = str(info_path), model_info.describe(info, info_path)
     except (ClientError, CommandFailed) as error:
         warn([f"the model is downloaded, but its info was not written: {error}"])
         exit_code = ExitCode.ERROR if wants_info else ExitCode.OK
-    note = f"its generation, parameters and rating are in {written}" if written else ""
     render({"model": sha256, "path": str(path), "info": written}, printed(path), note)
     return exit_code
 

@@ -112,7 +112,7 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
         settings=settings,
         params={**game.params, **config["params"]},
         changes=[change for change in on_the_way if change.differences or change.versions],
-        seed=_seed_of(first_loop),
+        seed=seed_of(first_loop),
         config=config,
     )
 
@@ -185,7 +185,8 @@ def _change(generation: int, change: RunChange) -> Change:
     return Change(generation, change.wall_ms, differences, change.versions)
 
 
-def _seed_of(loop: LoopRecord) -> int | None:
+def seed_of(loop: LoopRecord) -> int | None:
+    """Return the seed that a loop was given or has derived. An endless loop has none."""
     if loop.is_endless:
         return None
     given = settings_of(loop).seed

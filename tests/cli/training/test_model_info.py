@@ -9,9 +9,11 @@ import pytest
 
 from ringraft.cli.training import model_files, model_info
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import ok
+from tests.api.finishing import finish, ok
+from tests.api.training.experiments import HEX
 from tests.api.training.played_run import MODELS, play_run
 from tests.cli.fake_node import FakeNode
+from tests.wording import Naming
 
 MODEL = hashlib.sha256(b"net").hexdigest()
 
@@ -55,6 +57,33 @@ async def test_the_info_agrees_with_the_cluster_however_the_model_is_named(downl
             assert info["settings"]["num_games"] == (88 if number == 3 else 77)
             interval = [row["elo"] - row["error"], row["elo"], row["elo"] + row["error"]]
             assert [info["elo"][part] for part in ("low", "value", "high")] == pytest.approx(interval, abs=0.1)
+            assert (info["elo"]["anchor"], info["trained_at"]) == ({"agent": "random", "elo": 400}, row["created_at"])
+
+
+async def test_a_forks_first_model_has_its_parents_facts_until_that_is_deleted(download, info_path):
+    async def info_of(name):
+        stderr = (await asyncio.to_thread(download, node.url, name, "--info"))[2]
+        return json.loads(info_path.read_text()), stderr
+
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        loop = await ok(api.post("/loop/start", HEX | {"name": "a", "generations": 1, "seed": 7}))
+        await ok(api.post("/loop/cancel", {"id": loop["id"]}))
+        training = {"work_type": "training", "config": HEX, "game_dataset": {"name": "a"}}
+        await finish(api, {**training, "work_type": "selfplay"}, result={"games": 10, "sha256": MODELS[0]})
+        await finish(api, training | {"work_id": f"{loop['id']}.g1.train"}, result={"model": MODEL})
+        node.clock.advance_ms(60_000)
+        fork = await ok(api.post("/loop/start", HEX | {"name": "fork", "from": "hex5:a@1", "endless": True}))
+        await ok(api.post("/loop/cancel", {"id": fork["id"]}))
+        parent, _ = await info_of("hex5:a@1")
+        info, _ = await info_of("hex5:fork@1")
+        assert (parent["forked_from"], info["seed"], info["trained_at"]) == (None, 7, parent["trained_at"])
+        assert info["forked_from"] == {"run": "hex5_2p:a", "generation": 1, "is_deleted": False}
+
+        await ok(api.post("/training/delete", {"runs": ["hex5:a"]}))
+        info, note = await info_of("hex5:fork@1")
+        assert (info["seed"], info["params"], info["trained_at"]) == (None, None, parent["trained_at"])
+        assert info["forked_from"] == {"run": "hex5_2p:a", "generation": 1, "is_deleted": True}
+        assert note == Naming("generation", "no record", "parameters")
 
 
 def test_the_info_has_the_parameters_the_version_and_the_mean_points(node, download, info_path):
