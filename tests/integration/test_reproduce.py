@@ -250,3 +250,17 @@ def test_what_cannot_run_here_is_refused_with_its_reason(toy):
     other = write_game(toy.home / "other", WARM_GAME)
     assert "has the game hot" in toy.reproduce(waiting, "--code", other, code=2).stderr
     assert "worker.executors" in toy.reproduce({"work_id": toy.add(work_type="render")}, code=2).stderr
+
+
+def test_an_archived_item_of_a_game_with_a_setup_is_repeated(toy):
+    setup = "name: built\nsetup: [sh, -c, 'echo by the setup > made.txt']"
+    toy.add_game(GAME.replace("name: toy", setup).replace("{params.note}", "made.txt"))
+    toy.cli("config", "set", "queue.retention_s=1")
+    try:
+        item = toy.run("selfplay", "built", seed=BIG_SEED)
+    finally:
+        toy.cli("config", "set", "queue.retention_s=3600")
+    eventually(lambda: item["work_id"].encode() not in toy.get("n1", "/work/items?state=FAILED").raw)
+    again = toy.reproduce(item, "--yes", code=3)
+    assert seen(again.stderr) == seen(toy.log(item)) == seen(paste(again).stderr)
+    assert seen(again.stderr)[0][-1] == "by the setup\n"
