@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from ringraft.cli.support.debugging import START_AGAIN, cache_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_boards, checked_params, games_option, param_option
 from ringraft.cli.support.output import echo_err, log_text, plural, render, with_output_options
@@ -40,6 +41,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
     """Run a game's setup and stages locally, as a worker would.
 
     No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
+    Then its files stay until the game's next check, and its command is printed for a debugger.
     Self-play that takes seconds is also timed at several sizes, and a warning says if larger items would save time.
 
     \b
@@ -63,6 +65,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
         boards=checked_boards(directory, boards),
         times_sizes=True,
         check_seats=check_seats,
+        keep_in=cache_directory("check"),
     )
     report = checking.check(directory, options)
 
@@ -71,9 +74,17 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
             (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
         ]
         print_table(("^STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
+        explained = set()
         for step in report.steps:
             if step.state != "ok":
                 echo_err(f"{step.state}: {step.name}: {step.detail}")
+            # One fault usually fails the same step of every variant.
+            if (launch := report.commands.get(step.name)) and step.detail not in explained:
+                explained.add(step.detail)
+                seed = "" if launch.seed is None else f"Its seed was {launch.seed}. "
+                echo_err(f"  {seed}{START_AGAIN}", f"  {launch.shell}")
+        if report.directory:
+            echo_err(f"the files stay in {report.directory} until the next check of {report.game}")
         for warning in report.warnings:
             echo_err(f"warning: {warning}")
 

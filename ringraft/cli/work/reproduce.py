@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ import click
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.debugging import START_AGAIN, cache_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo, echo_err, log_text, print_fields, render, transfer_bar
 from ringraft.cli.support.request import ask_confirmation
@@ -161,13 +161,11 @@ def _question(item: items.Item, code: Path | None) -> str | None:
 
 def _directory(item: items.Item, to: Path | None) -> Path:
     from ringraft.base.filenames import safe_name
-    from ringraft.config import inherited_environment
 
     if to is not None:
         return to.resolve()
-    cache = inherited_environment().get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     name = safe_name(item["work_id"]).replace(":", "+")  # Many programs split paths at colons.
-    return Path(cache, "ringraft", "reproduce", name).resolve()
+    return cache_directory("reproduce") / name
 
 
 @contextmanager
@@ -191,5 +189,5 @@ def _print_report(report: Mapping[str, Any]) -> None:
     command = report["command"]
     print_fields([*fields.items(), ("runs in", command and command["directory"])], whole=True)
     if command is not None:
-        echo("", "To start the program again with the same environment and inputs, such as in a debugger:")
+        echo("", START_AGAIN)
         echo(command["shell"])

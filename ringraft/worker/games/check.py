@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import math
 import os
 import re
 import shutil
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -32,12 +32,15 @@ from ringraft.worker.executors import Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.artifacts import Found, find_artifacts
 from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, scan
+from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.trainer_state import check_size
 from ringraft.worker.games import stage, timing, unread
+from ringraft.worker.games.check_directory import check_directory
+from ringraft.worker.games.scripts import Launch, write_scripts
 from ringraft.worker.games.slot import Slot
 from ringraft.worker.games.timing import Timing
 from ringraft.worker.plan import UNREAD_INPUTS
-from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
+from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.redaction import Redactor
@@ -96,6 +99,10 @@ class Report:
     game: str | None = None
     steps: list[Step] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    directory: str | None = None
+    """Where the files of a failed check were kept."""
+    commands: dict[str, Launch] = field(default_factory=dict)
+    """The last process of each failed step, by the step's name, if the files were kept."""
 
     @property
     def ok(self) -> bool:
@@ -134,38 +141,54 @@ class Options:
     """``training.ratings.seating.check_seats``, for a check that also plays an agent against itself."""
     boards: Sequence[str] = ()
     """The boards to check. Empty means all."""
+    keep_in: Path | None = None
+    """Where the files of a failed check stay, under the game's name, until its next check."""
 
 
 def check(source: Path, options: Options) -> Report:
     """Check the game in the directory ``source`` without modifying that directory."""
     report = Report()
-    with tempfile.TemporaryDirectory(prefix="game-", ignore_cleanup_errors=True) as temporary:
-        root = Path(temporary).resolve()  # Programs report real paths, and a Mac's is behind a link.
+    try:
+        game = manifest.load(source)
+    except (ManifestError, OSError) as error:
+        return Report(steps=_failed_steps(error))
+    report.game = game.name
+    gate = "" if game.gate else "; no gate"
+    report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}{gate}"))
+    wanted = options.keep_in / game.name if options.keep_in else None
+    with check_directory(wanted, lambda: report.directory is not None) as (root, why_temporary):
         try:
-            game = manifest.load(source)
-            report.game = game.name
-            gate = "" if game.gate else "; no gate"
-            report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}{gate}"))
             packed = bundle.pack(source, root / "bundle.tar", setup_files=game.setup_files)
             bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
             bundle.unpack(root / "bundle.tar", root / "bundle")
-        except ManifestError as error:
-            report.steps += [Step(FILE_NAME, "failed", one.removeprefix(f"{FILE_NAME}: ")) for one in error.faults]
-            return report
+            stage.is_warm.cache_clear()  # An earlier check may have had other code at this path.
         except (bundle.BundleError, OSError) as error:
-            report.steps.append(Step("bundle", "failed", str(error)))
+            report.steps += _failed_steps(error)
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
         report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
         report.warnings += (*_unused_board_params(game), *_misspelt_files(game, root / "bundle"))
         boards = [game.on_board(name) for name in options.boards or game.boards] or [game]
         report.warnings += (warning for board in boards for warning in _false_as_text(board))
-        trial = _Trial(source, root, game, options, report)
+        keeps_files = wanted is not None and why_temporary is None
+        trial = _Trial(source, root, game, options, report, keeps_files=keeps_files)
         if trial.setup():
             for number, (board, players) in enumerate(itertools.product(boards, game.players)):
                 trial.stages(board, players, is_first=number == 0)
+        if not report.ok and keeps_files:
+            report.directory = str(root)
+            failed = {step.name for step in report.steps if step.state == "failed"}
+            report.commands = {name: launch for name, launch in trial.launches.items() if name in failed}
+        elif not report.ok and why_temporary:
+            report.warnings.append(f"the files of this check were not kept: {why_temporary}")
     report.warnings = list(dict.fromkeys(report.warnings))
     return report
+
+
+def _failed_steps(error: Exception) -> list[Step]:
+    if isinstance(error, ManifestError):
+        return [Step(FILE_NAME, "failed", fault.removeprefix(f"{FILE_NAME}: ")) for fault in error.faults]
+    return [Step("bundle", "failed", str(error))]
 
 
 def _unused_placeholders(game: Manifest) -> Iterator[str]:
@@ -272,7 +295,12 @@ class _Match:
 class _Trial:
     """Runs the commands of an unpacked game. The files in a run's ``{out}`` are inputs of later runs."""
 
-    def __init__(self, source: Path, root: Path, game: Manifest, options: Options, report: Report) -> None:
+    def __init__(
+        self, source: Path, root: Path, game: Manifest, options: Options, report: Report, *, keeps_files: bool
+    ) -> None:
+        self._keeps_files = keeps_files
+        self.launches: dict[str, Launch] = {}
+        """The last process of each run that failed, by the name of its step."""
         self._source, self._root, self._game, self._options, self._report = source, root, game, options, report
         self._bundle = root / "bundle"
         self._prepared = workdir.Prepared(self._bundle, (), 0)
@@ -639,6 +667,10 @@ class _Trial:
         }
         item = {"work_id": name, "work_type": work_type, "config": {**common, **config}}
         self._options.on_step(name)
+        originals = {}
+        if self._keeps_files:
+            context = replace(context, recording=Recording())
+            originals = _copy_state(config, context.run.with_suffix(".state"))
         started = time.monotonic()
         ending = asyncio.run(self._attempt(item, declared, context, self._options.gpus))
         try:
@@ -663,7 +695,24 @@ class _Trial:
         else:
             step = Step(name, "failed", self._explained(ending.error, declared.command))
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
+        if step.state == "failed":
+            self._write_scripts(name, context, originals)
+        else:
+            for copy in originals.values():
+                remove_tree(copy)
         return step.result
+
+    def _write_scripts(self, name: str, context: RunContext, originals: Mapping[Path, Path]) -> None:
+        """Write the scripts that start a failed run's last process again."""
+        if context.recording is None:
+            return
+        directory = context.run.with_suffix(".again")
+        try:
+            directory.mkdir()
+            if launch := write_scripts(directory, context, context.recording, originals, ()):
+                self.launches[name] = launch
+        except OSError as error:
+            self._report.warnings.append(f"the command of {name} could not be written down: {error}")
 
     def _keep(self, name: str, stored: Found) -> None:
         """Copy a run's artifacts to read-only files that later runs can use as inputs."""
@@ -748,6 +797,15 @@ async def attempt(
         return await slot.run(item, context, log, timeout_s)
     finally:
         await slot.close()
+
+
+def _copy_state(config: Mapping[str, Any], copy: Path) -> dict[Path, Path]:
+    """Copy a training's state before the trainer changes it. Returns the copy by its original, if there is one."""
+    if "state" not in config:
+        return {}
+    with contextlib.suppress(OSError):  # The check of the state names a file that cannot be read.
+        shutil.copytree(config["state"], copy, symlinks=True)
+    return {Path(config["state"]): copy}
 
 
 def _sums_of(result: Mapping[str, Any]) -> points.PointSums:

@@ -33,6 +33,7 @@ class Recording:
     directory: Path | None = None
     request: bytes | None = None
     """The last line that it got, if it is warm."""
+    seed: int | None = None
 
 
 @dataclass(frozen=True)

@@ -190,6 +190,8 @@ class Program:
         executor, command, warm = self._executor, self._command, self._warm
         if command is not None and self.context.logs_commands:
             self._log.announce(invocation.command_lines(command.arguments, command.seed, command.request))
+        if command is not None and self.context.recording is not None:
+            self.context.recording.seed = command.seed
         if command is not None and self.context.checks_inputs:
             await self._as_user(self._watcher().watch, command.inputs, self.context.run)
         elif command is not None and warm is not None:

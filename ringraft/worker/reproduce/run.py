@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -24,14 +23,14 @@ from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import checkpoint_files, workdir
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.window import Windows, with_window
+from ringraft.worker.games.scripts import Launch, allow_removal, write_scripts
 from ringraft.worker.games.slot import Slot
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, INPUTS_DIRECTORY, Recording, RunContext
-from ringraft.worker.process.run_files import Finished, restore_access
+from ringraft.worker.process.run_files import Finished
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reproduce.downloads import ProgressBar, Wanted, download
 from ringraft.worker.reproduce.inputs import InputsGone, Original, Refused, find_config, find_state, find_window
-from ringraft.worker.reproduce.scripts import Launch, write_scripts
 
 STORE_DIRECTORY: Final = "ringraft-files"
 LOG_FILE: Final = "output.log"
@@ -102,7 +101,7 @@ class Reproduction:
         finally:
             await slot.close()
             self._files.close()
-            _allow_removal(self.root, self._staging.root)
+            allow_removal(self.root, self._staging.root)
             self.launch = write_scripts(self.root, self._context, self._recording, self._originals, self._secret_names)
             with contextlib.suppress(OSError):
                 self.root.rmdir()  # It is empty if an input was gone.
@@ -233,14 +232,6 @@ class Reproduction:
         log = ItemLog(self.root / name)
         log.copy, log.redactor = self._options.on_output, Redactor(secrets.values())
         return log
-
-
-def _allow_removal(*roots: Path) -> None:
-    """Make the read-only directories of inputs writable, so that the user's ``rm -r`` works."""
-    for root in roots:
-        for directory, _, _ in os.walk(root):
-            with contextlib.suppress(OSError):
-                restore_access(Path(directory))
 
 
 def _new_directory(parent: Path) -> Path:

@@ -3,6 +3,7 @@
 import json
 import math
 import runpy
+import subprocess
 from argparse import Namespace
 
 import pytest
@@ -11,6 +12,7 @@ from ringraft.base import shipped
 from ringraft.cli.main import main
 from ringraft.games import manifest
 from ringraft.worker.games import check, timing
+from ringraft.worker.games.check_directory import check_directory
 
 
 @pytest.fixture
@@ -42,6 +44,53 @@ def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     assert steps["selfplay"]["result"]["games"] == 6 and steps["train"]["result"]["solved_piles"] <= 4
     assert [steps[name]["result"]["sweeps"] for name in ("train", "train from a model")] == [1, 2]
     assert sorted(path.name for path in directory.iterdir()) == ["game.yaml", "nim.py"]
+
+
+@pytest.fixture
+def kept(monkeypatch, tmp_path):
+    """The directory of the checks of the game ``toy``."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "a cache"))
+    (tmp_path / "toy").mkdir()
+    return tmp_path / "a cache" / "ringraft" / "check" / "toy"
+
+
+def write_stages(directory, **stages):
+    (directory / "game.yaml").write_text(json.dumps({"name": "toy", **stages}))
+
+
+def paste(line):
+    ran = subprocess.run(["bash", "-c", line], capture_output=True, text=True, cwd="/", check=False)
+    return ran.returncode, ran.stdout
+
+
+def test_a_failed_check_prints_its_command_and_keeps_its_files_until_the_next(cli, kept, tmp_path):
+    selfplay = {"command": ["sh", "-c", 'echo games > "$0/games"', "{out}"]}
+    script = 'echo + >> "$0/count"; cat "$0/count" "$2"; echo $1; exit 70'
+    train = {"command": ["sh", "-c", script, "{state}", "{seed}", "{files}"]}
+    write_stages(tmp_path / "toy", selfplay=selfplay, train=train)
+    code, out, _ = cli("check", tmp_path / "toy", "--json")
+    command = json.loads(out)["commands"]["train"]
+    assert (code, json.loads(out)["directory"]) == (1, str(kept))
+    assert paste(command["shell"]) == paste(command["shell"]) == (70, f"+\ngames\n{command['seed']}\n")
+    err = cli("check", tmp_path / "toy")[2]
+    assert f"seed was {command['seed']}" in err and command["shell"] in err
+
+    write_stages(tmp_path / "toy", selfplay=selfplay)
+    assert cli("check", tmp_path / "toy")[0] == 0 and not kept.exists()
+
+
+def test_a_warm_stage_that_failed_its_check_gets_the_same_request_again(cli, kept, tmp_path):
+    write_stages(tmp_path / "toy", selfplay={"command": ["sh", "-c", "head -n 1; exit 70"], "warm": True})
+    command = json.loads(cli("check", tmp_path / "toy", "--json")[1])["commands"]["selfplay"]
+    assert json.loads(paste(command["shell"])[1])["seed"] == command["seed"]
+
+
+def test_a_check_leaves_the_directory_of_a_running_one_alone(cli, kept, tmp_path):
+    write_stages(tmp_path / "toy", selfplay={"command": ["sh", "-c", "exit 70"]})
+    with check_directory(kept, lambda: False):
+        (kept / "mine").touch()
+        code, _, err = cli("check", tmp_path / "toy")
+        assert code == 1 and "another check" in err and list(kept.iterdir()) == [kept / "mine"]
 
 
 def test_init_overwrites_nothing_and_checks_the_name(cli, tmp_path):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import shlex
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -11,6 +13,7 @@ from typing import Final
 
 from ringraft.base.invocation import shell_line
 from ringraft.worker.process.run_context import Recording, RunContext
+from ringraft.worker.process.run_files import restore_access
 
 ENTER_FILE: Final = "enter.sh"
 COMMAND_FILE: Final = "command.sh"
@@ -29,6 +32,8 @@ class Launch:
     """Without the item's secrets."""
     shell: str
     """A line that starts it again from any directory, with the same inputs."""
+    seed: int | None
+    """The ``{seed}`` in its arguments or its request."""
 
 
 def write_scripts(
@@ -65,7 +70,15 @@ def write_scripts(
     shell = shell_line(arguments) + redirection
     if len(shell) > PASTED_CHARS_MAX:
         shell = shell_line(["sh", str(root / COMMAND_FILE)])
-    return Launch(list(recording.arguments), str(recording.directory), environment, shell)
+    return Launch(list(recording.arguments), str(recording.directory), environment, shell, recording.seed)
+
+
+def allow_removal(*roots: Path) -> None:
+    """Make the read-only directories of inputs writable, so that the user's ``rm -r`` works."""
+    for root in roots:
+        for directory, _, _ in os.walk(root):
+            with contextlib.suppress(OSError):
+                restore_access(Path(directory))
 
 
 def _write(path: Path, text: str) -> None:
