@@ -82,7 +82,8 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
 def test_the_game_of_the_tutorial_learns(reader: Reader) -> None:
     elo = {row["agent"]: row["elo"] for row in reader.rows("ringraft elo leaderboard tictactoe")}
     assert max(elo.values()) > elo["random"] + 100
-    [model] = (reader.directory / "best").iterdir()
+    model, info = sorted((reader.directory / "best").iterdir())
+    assert info.name == f"{model.name}.info.json"
     assert "." * 9 in json.loads(model.read_text())
 
 
