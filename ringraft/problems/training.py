@@ -219,9 +219,7 @@ def of_leagues(tables: Tables) -> Iterator[Problem]:
             listed += f" and {len(names) - MEMBERS_NAMED_MAX} more"
         newest = max(failures, key=lambda failure: failure.log_ms)
         cause = f"its items fail against {listed}, and work against others: {newest.error}"
-        fix = (
-            f"correct the program, and add the game again; ringraft work reproduce {newest.work_id} repeats the failure"
-        )
+        fix = f"correct the program, and add the game again; read ringraft work logs {newest.work_id}"
         training = Training(tables, loop.key, loop, is_running=True)
         yield training.problem(Kind.OPPONENT_FAILS, WARNING, "leaves out opponents", cause, fix, None, loop_id)
 

@@ -48,7 +48,7 @@ def failed_loops(tables: Tables, wall_ms: int) -> Iterator[Problem]:
         if loop.state == FAILED and newest_ms[loop.key] <= loop.changed_wall_ms:
             cause = f"{name} failed: {loop.why}"
             resume = f"ringraft loop resume {run_or_id(tables, loop)}"
-            fix = f"remove the cause, send any changed code with ringraft game add, and run {resume}"
+            fix = f"remove the cause, add the game again if its code changed, and run {resume}"
             severity = ERROR if wall_ms - loop.changed_wall_ms < RECENT_MS else WARNING
             page = page_of("plan", "loop", name)
             yield Problem(Kind.LOOP_FAILED, name, severity, cause, fix, page, loop.changed_wall_ms)
