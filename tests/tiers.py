@@ -63,12 +63,16 @@ TIERS = {
         "problems/test_matches.py", "problems/test_gpu_load.py", "api/server/test_review.py",
         "api/work/test_websocket.py", "state/training/test_history_properties.py", "pools/providers/test_rented.py",
         "state/queue/test_failing_workers.py", "worker/files/test_files.py", "worker/games/test_timing.py",
+        "api/admin/test_archive_upkeep.py", "api/admin/test_archive_sync.py", "api/files/test_transfer.py",
+        "api/training/test_runs_side_by_side.py", "api/training/test_repeats.py", "pools/test_replacing.py",
+        "training/planners/test_plans.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
         # Commands and pages against such a cluster.
         "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
         "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
         "docs/test_training_pages.py", "cli/training/test_run_argument.py", "cli/training/test_result_import.py",
-        "cli/laptop/test_commands.py",
+        "cli/laptop/test_commands.py", "cli/training/test_seeds.py", "cli/training/test_experiments.py",
+        "cli/test_manual.py",
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
