@@ -27,14 +27,15 @@ _NO_RESULT: Final = ("?", "")
 _MARKERS: Final = frozenset(SPELLINGS)
 _TAG_START: Final = r'\[[ \t]*(\w+)[ \t]*"'
 TAG_LINE: Final = re.compile(rf"^[ \t]*{_TAG_START}", re.MULTILINE)
-_ESCAPED_TAG: Final = re.compile(rf'{_TAG_START}((?:[^"\\\n]++|\\.)*+)"[ \t]*\]\s*')
+# Groups are atomic and not possessive, because Python 3.11.2 matches a possessive group wrongly.
+_ESCAPED_TAG: Final = re.compile(rf'{_TAG_START}((?>(?:[^"\\\n]++|\\.)*))"[ \t]*\]\s*')
 _UNESCAPED_TAG: Final = re.compile(rf'{_TAG_START}([^\n]*?)"[ \t]*\]\s*')
 _SIMPLE_TAG: Final = re.compile(r'\[(\w++) "([^"\\\n]*+)"\]\n')
-_SIMPLE_TAGS: Final = re.compile(r'(?:\[\w++ "[^"\\\n]*+"\]\n)++\s*+')
+_SIMPLE_TAGS: Final = re.compile(r'(?>(?:\[\w++ "[^"\\\n]*+"\]\n)+)\s*+')
 _ESCAPE: Final = re.compile(r'\\(["\\])')
 _BRACE_COMMENT: Final = re.compile(r"\{[^}]*+\}")
 _COMMENT: Final = re.compile(rf"{_BRACE_COMMENT.pattern}|;[^\n]*+")
-_MOVETEXT: Final = re.compile(r"(?:[^\[{;]++|\{[^{}]*+\}|;[^\n]*+)*+")
+_MOVETEXT: Final = re.compile(r"(?>(?:[^\[{;]++|\{[^{}]*+\}|;[^\n]*+)*)")
 """It stops at a tag, and at a comment that is not closed or has another brace in it."""
 _IGNORED_LINE: Final = re.compile(r"%(?<![^\n]%)[^\n]*")
 """A line that starts with ``%``. The pattern starts with that character, because the search is then much faster."""

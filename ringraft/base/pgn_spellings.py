@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 UNKNOWN_TAGS: Final = {"Event": "?", "Site": "?", "Date": "????.??.??", "Round": "?"}
 """What the standard writes for a required tag that has no value."""
 _CASTLING_WITH_ZEROS: Final = re.compile(r"(?<=[ .])0-0(?:-0)?(?![\w-])")
-_MOVE_NUMBER: Final = re.compile(r" (?:\d*+[.…]++(?!\d) ?)++")
+_MOVE_NUMBER: Final = re.compile(r" (?>(?:\d*+[.…]++(?!\d) ?)+)")
 _ANNOTATION: Final = re.compile(r"\$\d+|[!?±∓⩲⩱∞]|e\.p\.| (?:\+/?[-=]|[-=]/?\+|=)(?= )")
 _ANNOTATION_SIGNS: Final = (*"$!?±∓⩲⩱∞", "e.p.", " +", " -", " =")
 """Most games have none of these, and looking for them is much faster than the pattern."""
