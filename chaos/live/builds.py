@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-LAST_RELEASE: Final = "a63894a2f63b912c0650127ee0f760b3e2be563c"
-"""The commit of release 0.6.0. It runs with the packages that are installed for this checkout."""
+LAST_RELEASE: Final = "a974dfd43c3926b546cd6270b68d0a2e4ed4f967"
+"""The commit of release 0.7.0. It runs with the packages that are installed for this checkout."""
 ROOT: Final = Path(__file__).resolve().parents[2]
 NO_HISTORY: Final = "needs git and a clone with the whole history, which has the last release's code"
 

@@ -271,6 +271,8 @@ EVERY_OP_SINCE_11 = (
     ops.DeleteRuns(("nim_2p", "nim_2p:a"), "nim", (bytes(32),), "ada"),
     ops.AdvanceDeletion(8192, are_files_gone=True),
 )
+"""The commands that version 11 introduced or gave a new field."""
+EVERY_OP_SINCE_12 = ()
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -288,6 +290,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
     every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8 + EVERY_OP_SINCE_9 + EVERY_OP_SINCE_10 + EVERY_OP_SINCE_11
+    every += EVERY_OP_SINCE_12
     assert {type(op) for op in every} == set(OPS.values())
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
     assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)
@@ -358,6 +361,13 @@ def test_commands_of_version_9_are_as_they_were_written(request: pytest.FixtureR
 def test_commands_of_version_10_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_10)
     stored = golden("entry_commands_v10.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
+
+
+def test_commands_of_version_11_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_11)
+    stored = golden("entry_commands_v11.msgpack", encode_entry(entry), request)
     assert decode_entry(stored) == entry
     assert encode_entry(entry) == stored
 
@@ -542,7 +552,7 @@ def every_record_since_7(version: int) -> StateMachine:
     return machine
 
 
-@pytest.mark.parametrize("version", [7, 8, 9, 10])
+@pytest.mark.parametrize("version", [7, 8, 9, 10, 11])
 def test_snapshot_and_archived_items_since_version_7_are_read_and_written(version, request, monkeypatch):
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(version)
