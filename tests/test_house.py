@@ -76,7 +76,7 @@ def calls(tree: ast.AST) -> Iterator[ast.Call]:
 
 
 def test_state_is_pure() -> None:
-    pure = ("state", "responses")  # The state's views have the types of the responses.
+    pure = ("state", "responses", "run_key")  # The state's views have the types of the responses.
     wrong = [
         f"{path}:{line} imports {module}"
         for path, tree in TREES.items()
