@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.progress import track
 
 from bench.verdicts import ANCHOR, ANCHOR_ELO, FIRST_ELO, Case, Run
-from ringraft.state.training.milestones import is_of_milestone
+from ringraft.state.legacy.ids import is_of_milestone
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.fit import rate_sums

@@ -29,9 +29,9 @@ from bench import world_runs
 from bench.worlds import WORLDS
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
-from ringraft.state.training.milestones import MILESTONE_PART
 from ringraft.state.training.results import evaluation_config, with_replaced
 from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.judging import MILESTONE_PART
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.standing import Standing

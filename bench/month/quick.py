@@ -15,7 +15,7 @@ import msgpack
 from bench.month.leader import NOTIFY
 from bench.month.month import WORKERS, Month
 from ringraft.state import commands as ops
-from ringraft.state.model import NewItem, Purpose, Rejected
+from ringraft.state.model import NewItem, Origin, Purpose, Rejected
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import ACTIVE, GenerationRecord, LineageRecord
@@ -75,7 +75,10 @@ class QuickMonth(Month):
             promotion = promote_in(tables, loop.key, bytes.fromhex(model), "", at)
             assert not isinstance(promotion, Rejected)
             leader.write(promotion.records)
-        added = [NewItem("evaluation", msgpack.packb(item["config"]), item["work_id"]) for item in step.spawn]
+        origin = Origin(loop.loop_id, 0, Purpose.RATING)
+        added = [
+            NewItem("evaluation", msgpack.packb(item["config"]), item["work_id"], origin=origin) for item in step.spawn
+        ]
         if (ancestry := with_milestone(tables, generations.ancestry_of(tables, loop.key), added)) is not None:
             leader.write({("ancestry", loop.key): ancestry})
         for item in step.spawn:

@@ -76,7 +76,7 @@ class ItemGame(TypedDict):
 class ItemOrigin(TypedDict):
     loop: str | None
     generation: int | None
-    purpose: Literal["play", "train", "gate", "rating", "test", "step"]
+    purpose: Literal["play", "train", "gate", "rating", "milestone", "final", "test", "step"]
 
 
 class ItemDataset(TypedDict):

@@ -267,10 +267,18 @@ class Purpose(StrEnum):
     """Games that decide a promotion. A model is promoted for doing well in them, so they overstate its strength."""
     RATING = "rating"
     """Games that measure the best model after a decision. A run goes on without them."""
+    MILESTONE = "milestone"
+    """Like rating games, but the run's verdict rests on them. Up to version 11 they were ``RATING``."""
+    FINAL = "final"
+    """A loop's final match, which is a part of its last milestone. Up to version 11 it was ``TEST``."""
     TEST = "test"
-    """Any other match, such as a loop's final one."""
+    """Any other match, such as a first model's against the anchor."""
     STEP = "step"
     """A decision on the items that it depends on."""
+
+
+OPTIONAL_MATCHES = (Purpose.RATING, Purpose.MILESTONE)
+"""The purposes of the matches that a run goes on without."""
 
 
 @record

@@ -1,4 +1,4 @@
-"""Until version 9, an item's id said which loop it belonged to and what it was for."""
+"""Until version 9, an item's id said which loop it belonged to and what it was for. Until 12 it marked a milestone."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from dataclasses import replace
 from ringraft.state.model import LOOP_PREFIX, NewItem, Origin, Purpose
 from ringraft.state.queue.commands import Complete
 
+MILESTONE_PURPOSES_SINCE = 12
+_OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}
 _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
 _GENERATION = re.compile(r"loop-[^.]+\.g(\d{1,9})\.")
 _RATING = re.compile(r"\.rating\.\d+\.\d+\Z")
@@ -54,6 +56,22 @@ def is_rating(work_id: str) -> bool:
 def is_gate(work_id: str) -> bool:
     """Releases up to 0.2 marked no gauntlet, so the games of all their gauntlets count as gate games."""
     return _GATE.search(work_id) is not None
+
+
+def is_of_milestone(work_id: str) -> bool:
+    name = work_id.lower()
+    return ".milestone.rating." in name or (name.startswith("loop") and ".final." in name)
+
+
+def stored_purpose(purpose: Purpose, version: int) -> Purpose:
+    """Return the purpose that the log of this command version has for an item."""
+    return purpose if version >= MILESTONE_PURPOSES_SINCE else _OLDER_PURPOSES.get(purpose, purpose)
+
+
+def present_purpose(purpose: Purpose, work_id: str) -> Purpose:
+    """Undo ``stored_purpose``."""
+    newer = (new for new, old in _OLDER_PURPOSES.items() if old is purpose and is_of_milestone(work_id))
+    return next(newer, purpose)
 
 
 def purpose_in_round(work_id: str) -> Purpose:

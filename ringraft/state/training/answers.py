@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.state.legacy import campaigns as legacy_campaigns
 from ringraft.state.legacy import completion as legacy_completion
 from ringraft.state.legacy import ids
-from ringraft.state.model import FailureCause, NewItem, Purpose
+from ringraft.state.model import OPTIONAL_MATCHES, FailureCause, NewItem, Purpose
 from ringraft.state.queue.commands import Claim, Complete
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import Item, ShapeKey
@@ -124,7 +124,7 @@ class Answers(TrainingTables):
         if self.version >= CONTROLLER_SINCE:
             if purpose_of(item) is Purpose.GATE and loop_of(self, item) is not None:
                 return True  # The loop replaces a model that cannot play, and the next one needs its gate.
-            is_rating = purpose_of(item) is Purpose.RATING
+            is_rating = purpose_of(item) in OPTIONAL_MATCHES
         else:
             is_rating = new.work_type == "evaluation" and ids.is_rating(item.spec.id)
         if self.version >= RATING_GAMES_SINCE and is_rating:

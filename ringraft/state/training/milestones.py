@@ -5,8 +5,6 @@ Ratings add up small steps, which overstates the gain wherever Elo does not hold
 - ``training/planners/milestones.py`` decides when one is due, and who plays how many games.
 - This module records the run's last one, from the items that a step adds.
 - ``training/ratings/sums.py`` sums their results, and ``training/ratings/verdict.py`` answers from them.
-
-A result outlives its item and has no origin, so its id says that it belongs to a milestone.
 """
 
 from __future__ import annotations
@@ -15,23 +13,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from ringraft.state.model import NewItem
+from ringraft.state.legacy import ids
+from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.training import generations
 from ringraft.state.training.records import AncestryRecord, LastMilestone, TrainingTables
-from ringraft.state.training.results import RATING_PART
 
 MILESTONES_SINCE: Final = 11
-MILESTONE_PART: Final = f"milestone.{RATING_PART}"
-"""As in ``loop-3f9c.g6.milestone.rating.1.0``. Earlier releases take such items for rating games."""
-FINAL_PART: Final = "final"
-"""Marks a loop's final match, which is a part of its last milestone."""
-
-
-def is_of_milestone(work_id: str) -> bool:
-    """``result_table`` asks the same in SQL."""
-    name = work_id.lower()
-    return f".{MILESTONE_PART}." in name or (name.startswith("loop") and f".{FINAL_PART}." in name)
+MILESTONE_PURPOSES: Final = (Purpose.MILESTONE, Purpose.FINAL)
+"""Those of a milestone's items."""
 
 
 def last_of(tables: TrainingTables, key: str) -> LastMilestone | None:
@@ -51,11 +41,15 @@ def playing_model(tables: TrainingTables, key: str) -> bytes | None:
 
 def with_milestone(tables: TrainingTables, ancestry: AncestryRecord, added: Sequence[NewItem]) -> AncestryRecord | None:
     """Return the run's record with the milestone that a step has added. None if it has added none."""
-    matches = [new for new in added if f".{MILESTONE_PART}." in (new.work_id or "")]
+    matches = [new for new in added if _purpose_of(new) is Purpose.MILESTONE]
     if not matches or tables.version < MILESTONES_SINCE or ancestry.key not in tables.ancestries:
         return None
     model = sha256_of(unpacked_map(matches[0].config).get("candidate"))
     if model is None:
         return None
-    work_ids = tuple(new.work_id for new in added if new.work_id and is_of_milestone(new.work_id))
+    work_ids = tuple(new.work_id for new in added if new.work_id and _purpose_of(new) in MILESTONE_PURPOSES)
     return replace(ancestry, milestone=LastMilestone(generations.head(tables, ancestry.key), model, work_ids))
+
+
+def _purpose_of(new: NewItem) -> Purpose | None:
+    return None if new.origin is None else ids.present_purpose(new.origin.purpose, new.work_id or "")

@@ -6,7 +6,7 @@ union. Rows outlive their items, so the table can never be rebuilt from the arch
 
 A month has millions of results but only thousands of pairings, so a row names its variant and its agents by number.
 Shared draws and void games have a table of their own: few results have any, and release 0.5 fills ``game_result`` by
-position, so that table can gain no column. The sums of a game for points have another, for the same reason.
+position, so that table can gain no column. The sums of a game for points and the marks of milestones have others.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import backfill, parse_cursor
 from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.responses.work import WorkItem
+from ringraft.state.legacy import ids
 from ringraft.state.training.match_counts import Shared
-from ringraft.state.training.milestones import FINAL_PART, MILESTONE_PART
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.ratings.sums import Summed
@@ -52,6 +52,8 @@ CREATE INDEX IF NOT EXISTS game_result_by_end ON game_result (at_wall_ms);
 CREATE INDEX IF NOT EXISTS game_result_by_variant ON game_result (variant, at_wall_ms);
 CREATE TABLE IF NOT EXISTS game_detail (result INTEGER PRIMARY KEY, shared TEXT, void INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS game_points (summed INTEGER PRIMARY KEY, point_sums TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS game_milestone (marked INTEGER PRIMARY KEY);
+CREATE TABLE IF NOT EXISTS game_marked AS SELECT 0 AS last_row;  -- Release 0.7 has added any later rows.
 CREATE TABLE IF NOT EXISTS game_pairing (
     id INTEGER PRIMARY KEY,
     config TEXT NOT NULL,
@@ -80,11 +82,12 @@ DIGEST_MOD: Final = 1 << 256
 _JOINED: Final = "FROM game_result CROSS JOIN game_pairing ON game_pairing.id = pairing"
 _DETAIL: Final = "LEFT JOIN game_detail ON result = game_result.id"
 _POINTS: Final = "LEFT JOIN game_points ON summed = game_result.id"
+_IS_OF_MILESTONE: Final = "game_result.id IN game_milestone"
+_ALL_ARE_MARKED: Final = "UPDATE game_marked SET last_row = (SELECT IFNULL(MAX(id), 0) FROM game_result)"
 _SELECT: Final = (
     "SELECT key, config, work_id, source, at_wall_ms, agents, wins, draws, losses, points, distinct_games, node, "
-    f"is_gate, game_result.id, shared, void, point_sums {_JOINED} {_DETAIL} {_POINTS}"
+    f"is_gate, game_result.id, shared, void, point_sums, {_IS_OF_MILESTONE} {_JOINED} {_DETAIL} {_POINTS}"
 )
-_IS_OF_MILESTONE: Final = f"key GLOB '*.{MILESTONE_PART}.*' OR key GLOB 'loop*.{FINAL_PART}.*'"
 _OF_VARIANT: Final = "variant = (SELECT id FROM game_variant WHERE config = ?)"
 
 
@@ -119,6 +122,7 @@ class ResultTable:
 
     def opened(self, connection: sqlite3.Connection) -> None:
         create(connection)
+        _mark_older_milestones(connection)
         _migrate(connection)
         backfill(connection, self, FILLED, f"work_type IN {WORK_TYPES}")
 
@@ -138,6 +142,18 @@ class ResultTable:
 def create(connection: sqlite3.Connection) -> None:
     """Create the tables, outside of a transaction."""
     connection.executescript(SCHEMA)
+
+
+def _mark_older_milestones(connection: sqlite3.Connection) -> None:
+    """Mark the milestones among the results that an earlier release has stored, which knew them by their ids."""
+    connection.create_function("has_milestone_id", 1, ids.is_of_milestone)
+    with connection:
+        connection.execute("BEGIN IMMEDIATE")
+        connection.execute(
+            "INSERT INTO game_milestone SELECT id FROM game_result "
+            "WHERE id > (SELECT last_row FROM game_marked) AND has_milestone_id(IFNULL(work_id, key))"
+        )
+        connection.execute(_ALL_ARE_MARKED)
 
 
 def _migrate(connection: sqlite3.Connection) -> None:
@@ -189,6 +205,7 @@ class _Writer:
             row = "(SELECT id FROM game_result WHERE bucket = ? AND key = ?)"
             connection.execute(f"DELETE FROM game_detail WHERE result = {row}", (bucket, result.key))
             connection.execute(f"DELETE FROM game_points WHERE summed = {row}", (bucket, result.key))
+            connection.execute(f"DELETE FROM game_milestone WHERE marked = {row}", (bucket, result.key))
             self._insert(result, bucket, "REPLACE")
         if result.shared or result.void:
             detail = " ".join(map(str, result.shared)) or None, result.void
@@ -197,6 +214,8 @@ class _Writer:
             # A row of game_detail has its result's rowid, so the last rowid is that in either case.
             sums = json.dumps(result.point_sums.stored(), separators=(",", ":"))
             connection.execute("INSERT OR REPLACE INTO game_points VALUES (last_insert_rowid(), ?)", (sums,))
+        if result.is_of_milestone:
+            connection.execute("INSERT OR REPLACE INTO game_milestone VALUES (last_insert_rowid())")
         self._rated[result.config] += result.is_rated or result.is_control
         self._count(result, bucket, 1)
         return True
@@ -220,6 +239,8 @@ class _Writer:
         self._nodes_digests[bucket] += sign * nodes_digest
 
     def finish(self) -> None:
+        if self._counts:
+            self._connection.execute(_ALL_ARE_MARKED)
         for config in {*self._rated, *self._replaced}:
             sql = "UPDATE game_variant SET rated = rated + ?, replaced = replaced + ? WHERE config = ?"
             self._connection.execute(sql, (self._rated[config], self._replaced[config], config))
@@ -276,7 +297,7 @@ def digest_of(found: Mapping[int, Bucket]) -> str:
 
 def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -> list[tuple[GameResult, int]]:
     found = []
-    for *row, shared, void, point_sums in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
+    for *row, shared, void, point_sums, of_milestone in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
         key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, is_gate, rowid = row
         counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
         work_id = work_id or key.partition("@")[0]
@@ -285,7 +306,7 @@ def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -
             result = replace(result, shared=_shared_of(shared), void=void)
         if point_sums:
             result = replace(result, point_sums=_sums_of(point_sums, wins + draws + losses))
-        found.append((result.with_gate(bool(is_gate)), rowid))
+        found.append((result.with_gate(bool(is_gate)).with_milestone(bool(of_milestone)), rowid))
     return found
 
 

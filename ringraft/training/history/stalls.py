@@ -51,7 +51,7 @@ def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
     if wall_ms - since_ms < STALL_MIN_MS:
         return None
     running = {purpose_of(item) for item in live_items(tables, loop.loop_id) if item.is_leased}
-    if not running.isdisjoint((Purpose.GATE, Purpose.TEST)):
+    if not running.isdisjoint((Purpose.GATE, Purpose.MILESTONE, Purpose.FINAL, Purpose.TEST)):
         return None
     if Purpose.TRAIN in running and (loop.without_model is None or loop.without_model.count <= STALL_FACTOR):
         return None

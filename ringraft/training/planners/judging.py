@@ -16,15 +16,18 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
 
-from ringraft.state.training.milestones import MILESTONE_PART
+from ringraft.state.model import Purpose
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
+from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
 from ringraft.training.ratings import points
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.seeds import derived_seed
 
+MILESTONE_PART: Final = f"milestone.{RATING_PART}"
+"""As in ``loop-3f9c.g6.milestone.rating.1.0``, which is how earlier releases know a milestone."""
 RATING_GAMES_MAX: Final = 400
 """The most rating games after one decision. They measure a model to about 35 Elo."""
 RATING_GAMES_KEPT: Final = 100
@@ -248,7 +251,7 @@ class Judge:
         if self.standing.takes_first_game:
             for item in items:
                 item["config"]["first_game"] += BOOK_LINES_APART * seats
-        return items
+        return [item | {ORIGIN_FIELD: (None, Purpose.MILESTONE)} for item in items]
 
     def control_match(self, prefix: str, model: str, generation: int, other_games: int, seed: int | None) -> list[Item]:
         """Create the games of a model against itself, if they are due. They show whether matches favour a side.

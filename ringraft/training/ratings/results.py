@@ -72,6 +72,8 @@ class GameResult:
     """As in a ``Tally``. The counts are all zero if every game was void."""
     point_sums: PointSums = NO_POINTS
     """Those of the counted rounds, in a game for points."""
+    milestone: bool | None = None
+    """``is_of_milestone``, where release 0.7 would read the id otherwise."""
 
     @property
     def players(self) -> int:
@@ -99,10 +101,19 @@ class GameResult:
         return self if is_gate == self.is_gate else replace(self, gate=is_gate)
 
     @property
+    def is_of_milestone(self) -> bool:
+        return ids.is_of_milestone(self.work_id) if self.milestone is None else self.milestone
+
+    def with_milestone(self, is_of_milestone: bool) -> GameResult:
+        """Return a new result with this value of ``is_of_milestone``."""
+        return self if is_of_milestone == self.is_of_milestone else replace(self, milestone=is_of_milestone)
+
+    @property
     def precedence(self) -> tuple[int, tuple[bool, ...], bytes, bool, str]:
         """Of two results with one key, the lower counts. Older releases drop the optional fields."""
         lacks = self.distinct is None, self.gate is None, not self.shared, not self.void, not self.point_sums.rounds
-        return self.at_wall_ms, lacks, replace(self, node=None).body(), self.node is None, self.node or ""
+        body = replace(self, node=None).body()
+        return self.at_wall_ms, (*lacks, self.milestone is None), body, self.node is None, self.node or ""
 
     @property
     def pair(self) -> tuple[int, int, int] | None:
@@ -140,6 +151,8 @@ class GameResult:
             reported["node"] = self.node
         if self.gate is not None:
             reported["gate"] = self.gate
+        if self.milestone is not None:
+            reported["milestone"] = self.milestone
         if self.shared:
             reported["shared"] = shared_field(self.shared)
         if self.void:
@@ -196,6 +209,8 @@ class GameResult:
         result = cls(
             key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void, sums
         )
+        if type(reported.get("milestone")) is bool:
+            result = result.with_milestone(reported["milestone"])
         return result.with_gate(reported["gate"]) if type(reported.get("gate")) is bool else result
 
 

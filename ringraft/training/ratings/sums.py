@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.state.training.match_counts import Shared, sum_shared
-from ringraft.state.training.milestones import is_of_milestone
 from ringraft.training.ratings.elo import Pairing
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import Tally
@@ -49,7 +48,7 @@ class Summed(NamedTuple):
     @classmethod
     def of(cls, result: GameResult) -> Summed:
         played = result.counts, result.points, result.distinct, result.shared, result.void
-        details = is_of_milestone(result.work_id), result.point_sums
+        details = result.is_of_milestone, result.point_sums
         return cls(result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played, *details)
 
     def tally(self, counts: tuple[int, int, int]) -> Tally:

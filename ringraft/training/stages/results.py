@@ -9,6 +9,7 @@ from ringraft.games import points
 from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
 from ringraft.state.training.match_counts import COUNTS, void_games
+from ringraft.state.training.milestones import MILESTONE_PURPOSES
 from ringraft.training import catalog
 from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, identity
@@ -53,6 +54,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | Non
         finished = sum(count for count in row["counts"] if type(count) is int)
         row["void"] = void_games(reported, finished, config.get("num_games"))
         row["gate"] = _is_gate(item)
+        row["milestone"] = _is_of_milestone(item)
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
         return None
     return GameResult.of_map({**row, "agents": [identity(name, simulations) for name in names]})
@@ -63,6 +65,12 @@ def _is_gate(item: Mapping[str, Any]) -> bool:
         return bool(item["origin"]["purpose"] == Purpose.GATE)
     is_of_plan = bool(item.get("parent")) and "added_by" not in item
     return is_of_plan and ids.is_gate(item["work_id"])
+
+
+def _is_of_milestone(item: Mapping[str, Any]) -> bool:
+    if "origin" not in item:
+        return False
+    return ids.present_purpose(Purpose(item["origin"]["purpose"]), item["work_id"]) in MILESTONE_PURPOSES
 
 
 def _picked(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:

@@ -10,7 +10,6 @@ from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.scheduling import claims, hangs
 from ringraft.state.commands import Claim
-from ringraft.state.training.milestones import MILESTONE_PART
 from ringraft.training.controller.sizes import default_origins, size_warnings
 from ringraft.training.history.loops import settings_of
 from tests.api.fake_node import ApiClient, one_node
@@ -70,8 +69,7 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
 async def test_a_milestone_has_one_item_for_each_opponent(run, kind):
     await run.post("/loop/start", **TOY, **kind)
     await run.until_after(7, "evaluation")
-    games = [item["config"]["num_games"] for item in run.seen if MILESTONE_PART in item["work_id"]]
-    assert sorted(games) == [200, 200, 400, 800]
+    assert sorted(run.sizes("milestone")) == [200, 200, 400, 800]
 
 
 @both_kinds

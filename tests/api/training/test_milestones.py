@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringraft.state.training.milestones import MILESTONE_PART
+from ringraft.training.planners.judging import MILESTONE_PART
 from ringraft.training.planners.milestones import GAMES_MAX, Schedule
 from tests.api.finishing import archive
 from tests.api.training import test_rollback
@@ -17,7 +17,7 @@ SIZES = {"num_games": 40, "games_per_item": 40, "judge_games": 2, "rating_share"
 def pairs_played(run, key=KEY):
     """Return (generation, the opponent's generation or name) of each milestone match so far."""
     numbers = {record.model.hex(): record.number for record in run.tables.generations.values() if record.key == key}
-    configs = (item["config"] for item in run.seen if MILESTONE_PART in item["work_id"])
+    configs = (item["config"] for item in run.seen if item.get("origin", {}).get("purpose") == "milestone")
     own = (config for config in configs if config["candidate"] in numbers)
     return {(numbers[config["candidate"]], numbers.get(config["opponent"], config["opponent"])) for config in own}
 
@@ -98,6 +98,27 @@ async def test_two_generations_are_compared_by_a_match_between_them(run):
     for generations, status in (([5, 5], 409), ([5, 99], 404)):
         body = {"config": KEY, "names": ["-", "-"], "generations": generations}
         assert (await run.api.post("/training/match", body))[0] == status
+
+
+async def test_an_id_that_a_user_chose_makes_no_milestone(run):
+    await run.post("/loop/start", **TOY, **SIZES, generations=2, final_games=20)
+    await to_the_end(run)
+    before = (await progress(run))["milestones"]
+    first, second = (run.tables.generations[KEY, number].model.hex() for number in (1, 2))
+    config = TOY | {"candidate": second, "opponent": first, "num_games": 30}
+    await run.post("/work/add", work_id="loops.final.0", work_type="evaluation", config=config)
+    await to_the_end(run)
+    assert before and (await progress(run))["milestones"] == before
+
+
+@pytest.mark.parametrize("kind", ["endless", "with an end"])
+async def test_beside_a_voter_of_release_7_a_milestone_has_its_older_purpose_and_counts(run, kind):
+    run.tables.version = 11
+    await run.start(kind, generations=7)
+    await run.until_after(7, "evaluation")
+    assert {item["origin"]["purpose"] for item in run.seen if MILESTONE_PART in item["work_id"]} == {"rating"}
+    assert run.tables.ancestries[KEY].milestone.generation == 6
+    assert {row["generation"] for row in (await progress(run))["milestones"]} == {6}
 
 
 def test_every_fixed_agent_plays_and_a_model_is_measured_once():

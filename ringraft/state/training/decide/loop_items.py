@@ -14,6 +14,7 @@ import msgpack
 from ringraft.state.model import (
     ASSIGNED,
     COMPLETED,
+    OPTIONAL_MATCHES,
     RUNNING,
     Done,
     Purpose,
@@ -133,7 +134,7 @@ class LoopFollower(LoopChanges):
         elif purpose is None or item.state is WorkState.CANCELLED:
             return
         elif loops.could_not_start(item):
-            if purpose is not Purpose.RATING:
+            if purpose not in OPTIONAL_MATCHES:
                 failed_starts = self._one_more(self.record.failed_starts, purpose, item, item.error or "")
                 self.record = replace(self.record, failed_starts=failed_starts)
                 if purpose is Purpose.TRAIN:
@@ -147,7 +148,7 @@ class LoopFollower(LoopChanges):
             self._played(item)
         elif purpose is Purpose.TRAIN:
             self._trained(item, result)
-        elif purpose is Purpose.RATING and item.state is COMPLETED:
+        elif purpose in OPTIONAL_MATCHES and item.state is COMPLETED:
             self._rated(item, result)
 
     def _rated(self, match: Item, result: dict[str, Any]) -> None:

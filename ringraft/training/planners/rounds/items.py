@@ -7,7 +7,6 @@ from typing import Any
 
 from ringraft.state.model import Purpose
 from ringraft.state.training.lag import choose_player
-from ringraft.state.training.milestones import FINAL_PART
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.gate import make_checks
 from ringraft.training.planners.judging import Item, Judge
@@ -77,7 +76,9 @@ class Items:
         earlier, turn = self.progress.earlier or (), self.progress.generation
         milestone = judge.milestone_matches(prefix, best, other_games, seed) if has_milestones else []
         items = judge.rating_matches(prefix, best, earlier, other_games, turn, seed, milestone)
-        return _with_origin(items + milestone, self._number, Purpose.RATING)
+        return _with_origin(items, self._number, Purpose.RATING) + _with_origin(
+            milestone, self._number, Purpose.MILESTONE
+        )
 
     def make_last_milestone(self, best: str) -> list[Item]:
         """The final match stands in for the games against the loop's first model."""
@@ -85,7 +86,7 @@ class Items:
         prefix, games = f"{self._repeated('end')}.", settings.num_games + judge.gate.games
         items = judge.milestone_matches(prefix, best, games, self.loop.seed, settings.final_games)
         others = [item for item in items if item["config"]["opponent"] != self.progress.first]
-        return _with_origin(others, self.progress.last_number, Purpose.RATING)
+        return _with_origin(others, self.progress.last_number, Purpose.MILESTONE)
 
     def make_control_match(self, model: str, other_games: int) -> list[Item]:
         generation = self.progress.generation + 1
@@ -95,14 +96,15 @@ class Items:
     def make_anchor_match(self, model: str) -> list[Item]:
         """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
         part = self._repeated("rate") if self.progress.choices else "rate"
-        return self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
+        items = self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
+        return _with_origin(items, 0, Purpose.TEST)
 
     def make_final_match(self, best: str, first: str) -> list[Item]:
-        return self._make_match(self._repeated(FINAL_PART), (best, first), self.loop.settings.final_games)
+        items = self._make_match(self._repeated("final"), (best, first), self.loop.settings.final_games)
+        return _with_origin(items, 0, Purpose.FINAL)
 
     def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
-        items = self.loop.judge.match(part, players, range(games), self._seed(part))
-        return _with_origin(items, 0, Purpose.TEST)
+        return self.loop.judge.match(part, players, range(games), self._seed(part))
 
     def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:
         """Return an item with its ``model``. None is written out where the item would default to the best model."""

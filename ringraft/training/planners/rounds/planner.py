@@ -17,7 +17,7 @@ from ringraft.base.endings import ArgumentError
 from ringraft.games import repeats
 from ringraft.games.loop_settings import changed
 from ringraft.state.legacy import file_lists, ids
-from ringraft.state.model import Purpose
+from ringraft.state.model import OPTIONAL_MATCHES, Purpose
 from ringraft.state.times import rfc3339
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.results import (
@@ -183,11 +183,11 @@ class LoopStep:
             return recorders[progress.step]()
         return None
 
-    def _finished(self, purpose: Purpose) -> Finished:
+    def _finished(self, *purposes: Purpose) -> Finished:
         return {
             work_id: item
             for work_id, item in sorted(self._done.items())
-            if (item.purpose or ids.purpose_in_round(work_id)) is purpose
+            if (item.purpose or ids.purpose_in_round(work_id)) in purposes
         }
 
     def _start(self) -> None:
@@ -244,7 +244,7 @@ class LoopStep:
 
     def _record_rating_games(self) -> None:
         """Note the first failure among the newest rating games. The loop goes on without them."""
-        rating = self._finished(Purpose.RATING)
+        rating = self._finished(*OPTIONAL_MATCHES)
         failed = {work_id: item for work_id, item in rating.items() if item.tally is None}
         if failed:
             work_id, error = _first_fault(failed, TALLY)
@@ -459,7 +459,7 @@ class LoopStep:
     def _end(self) -> Step:
         """Report how much stronger the last model is than the first. If it is the first, it has played the anchor."""
         progress = self._progress
-        played = self._finished(Purpose.TEST)
+        played = self._finished(Purpose.FINAL, Purpose.TEST)
         progress.drop_candidate()
         ledger = self._ledger(self._loop.judge, "", played)
         games = ledger.totals[""].games
