@@ -114,6 +114,8 @@ class WaitingClaims:
         self._arrivals = 0
         self._has_wave = False
         self._has_wave_moved = False
+        self._reserved: set[str] = set()
+        """The nodes that were reserved for a large item after the last entry."""
 
     @property
     def any(self) -> bool:
@@ -171,6 +173,10 @@ class WaitingClaims:
             credits, self._has_wave = CREDITS_MAX, True
         if credits:
             self.sweep(machine, credits, order)
+        if self._reserved or machine.tables.reservations:
+            # Any entry may end a reservation, such as a cancellation or another node's claim.
+            freed.update(dict.fromkeys(sorted(self._reserved)))
+            self._reserved = set(machine.tables.reservations)
         for node_id in freed:
             for claim in self._of_node.get(node_id.lower(), ()):
                 if claim.is_asleep and machine.could_claim(claim.op):

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from ringraft.scheduling import hangs, setups, speeds
 from ringraft.state.commands import Claim, EndCopy
 from ringraft.state.model import RUNNING
-from ringraft.state.queue.decide.claim import could_claim, spare_of
+from ringraft.state.queue.decide.claim import could_claim, unreserved_spare_of
 from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
 from ringraft.state.queue.scheduling.kept import is_well, narrowed
 from ringraft.state.queue.scheduling.policy import is_drained, is_quarantined, room_for
@@ -52,7 +52,7 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
         return []
     if is_drained(tables, worker) or room_for(tables, worker) < 1:
         return []
-    spare = spare_of(tables, claim)
+    spare = unreserved_spare_of(tables, claim)
     work_types = narrowed(tables, claim, spare).work_types
     behind: list[Item] = []
     trials: list[Item] = []

@@ -121,6 +121,14 @@ class Questions(ABC):
         """Whether ``item_maker`` would create an item for this claim."""
 
     @abstractmethod
+    def shapes_on_demand(self, work_types: tuple[str, ...] | None, spare: Any) -> Iterable[tuple[ShapeKey, int]]:
+        """The shape and priority of each item that ``item_maker`` would create if the worker had room for it."""
+
+    @abstractmethod
+    def yields_to(self, item: Item, shape: ShapeKey) -> bool:
+        """Whether items of this shape go before the item, whichever class has its turn."""
+
+    @abstractmethod
     def bound_late(self, item: Item) -> Item:
         """The item to grant, with what ``bound`` could not know yet. Only an item of a variant can change."""
 

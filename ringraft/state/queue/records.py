@@ -669,6 +669,20 @@ class PlaceRecord(Stored):
     until_log_ms: int
 
 
+@stored("reservation", key=lambda one: one.node_id, since=12)
+class ReservationRecord(Stored):
+    """A worker that makes room for the first item of a shape (``scheduling.reservations``)."""
+
+    node_id: str
+    """In lower case."""
+    shape: ShapeKey
+    index: int
+    """The entry that reserved this worker."""
+    since_log_ms: int
+    first_log_ms: int
+    """When the first worker was reserved for the item. It differs from ``since_log_ms`` after a move."""
+
+
 @stored("fault", key=lambda one: (one.work_type, one.class_key))
 class FaultRecord(Stored):
     """The consecutive fast failures of a variant, and whether they put it in quarantine."""

@@ -29,6 +29,7 @@ from ringraft.state.queue.records import (
     NodeRecord,
     PausedRecord,
     PlaceRecord,
+    ReservationRecord,
     RestRecord,
     ShapeKey,
     ShareRecord,
@@ -69,6 +70,7 @@ class QueueTables(Questions):
     gang_cooldowns: dict[str, RestRecord]
     """At most one record: the newest gang cooldown, even if it has ended."""
     preempt_reservations: dict[str, PlaceRecord]
+    reservations: dict[str, ReservationRecord]
     copies: dict[str, CopyRecord]
     lengths: dict[tuple[str, str], LengthRecord]
     by_kind: dict[str, dict[Any, Any]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ringraft.state.legacy import campaigns as legacy_campaigns
@@ -17,6 +17,7 @@ from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training import timings
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
+from ringraft.state.training.campaign_workers import WorkTypes, campaign_shapes, yields_to_urgent
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
 from ringraft.state.training.datasets import with_current_window, with_window
 from ringraft.state.training.decide import cost, exclusion, health, play
@@ -101,6 +102,12 @@ class Answers(TrainingTables):
         if not self.campaigns or legacy_campaigns.holds_every_campaign(self):
             return False
         return could_create_item(self, op, spare)
+
+    def shapes_on_demand(self, work_types: WorkTypes, spare: FreeCapacity) -> Iterable[tuple[ShapeKey, int]]:
+        return campaign_shapes(self, work_types, spare) if self.campaigns else ()
+
+    def yields_to(self, item: Item, shape: ShapeKey) -> bool:
+        return yields_to_urgent(self, item, shape)
 
     def sequel_of(self, item: Item, op: Complete) -> Completion | None:
         new = item.spec.new

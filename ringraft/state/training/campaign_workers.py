@@ -5,7 +5,7 @@ A campaign may use any worker that can run its items, with three exceptions:
 - A worker that keeps failing the campaign's items gets none for a while.
 - A loop's training avoids the worker on which the last one failed.
 - An endless loop's self-play would fill every slot, so it leaves a worker to *urgent work*: the trainings, matches and
-  steps of the variants that have an endless loop.
+  steps of the variants that have an endless loop. The queue reserves a worker for what does not fit yet.
 
 ``spare`` is the claiming worker's free capacity, and ``work_types`` are the types that it asks for (None for all).
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.state.legacy.room import worker_to_make_room
 from ringraft.state.queue.records import ACTIVE, Item, ShapeKey
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
@@ -22,8 +23,8 @@ from ringraft.state.queue.scheduling.policy import (
     has_room,
     leases_left,
     offered_classes,
-    worker_refused_because,
 )
+from ringraft.state.queue.scheduling.reservations import RESERVATIONS_SINCE
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.training import loops
 from ringraft.state.training.campaigns import awaits_selfplay, is_blocked, productive_campaigns, shape_of
@@ -47,8 +48,33 @@ def campaigns_for_worker(tables: TrainingTables, work_types: WorkTypes, spare: F
     campaigns = [
         campaign
         for campaign in tables.campaigns.values()
-        if campaign.state == ACTIVE and _may_use_worker(tables, campaign, work_types, spare)
+        if campaign.state == ACTIVE
+        and _may_use_worker(tables, campaign, work_types, spare)
+        and spare.fits(shape_of(tables, campaign.order))
     ]
+    return _without_yielding_play(tables, campaigns, work_types, spare)
+
+
+def campaign_shapes(
+    tables: TrainingTables, work_types: WorkTypes, spare: FreeCapacity
+) -> Iterator[tuple[ShapeKey, int]]:
+    """Yield the shape and priority of each campaign's next item that this worker could make room for."""
+    campaigns = [
+        campaign
+        for campaign in productive_campaigns(tables)
+        if (campaign.order.is_loop_training or not tables.held) and _may_use_worker(tables, campaign, work_types, spare)
+    ]
+    for campaign in _without_yielding_play(tables, campaigns, work_types, spare):
+        order = campaign.order
+        shape = shape_of(tables, order)
+        if order.is_training:
+            shape = shape._replace(target_node=trainer_for(tables, key_of(order), shape))
+        yield shape, order.priority
+
+
+def _without_yielding_play(
+    tables: TrainingTables, campaigns: list[CampaignRecord], work_types: WorkTypes, spare: FreeCapacity
+) -> list[CampaignRecord]:
     has_loop_play = any(campaign.order.is_loop_play for campaign in campaigns)
     if has_loop_play and _has_urgent_work(tables, work_types, spare):
         return [campaign for campaign in campaigns if not campaign.order.is_loop_play]
@@ -63,8 +89,7 @@ def _may_use_worker(
         return False
     if not has_room(tables, spare.node_id, order.work_type) or leases_left(tables, "") <= 0:
         return False
-    shape = shape_of(tables, order)
-    if spare.refuses(shape) is not None or not spare.fits(shape):
+    if spare.refuses(shape_of(tables, order)) is not None:
         return False
     return not _avoids_worker(tables, order, spare.node_id) and not _pauses_for_worker(tables, campaign, spare.node_id)
 
@@ -131,7 +156,7 @@ def fails_alone(tables: TrainingTables, campaign: CampaignRecord, node_id: str) 
 
 
 def _has_urgent_work(tables: TrainingTables, work_types: WorkTypes, spare: FreeCapacity) -> bool:
-    """Return whether the worker can start urgent work now, is about to get some, or is to make room for some."""
+    """Return whether the worker can start urgent work now, or is about to get some."""
     if _is_asked_for("evaluation", work_types) and _is_gate_step_due(tables):
         return True
     shapes = [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, spare.node_id)]
@@ -148,9 +173,21 @@ def _is_gate_step_due(tables: TrainingTables) -> bool:
     return False
 
 
+def yields_to_urgent(tables: TrainingTables, item: Item, shape: ShapeKey) -> bool:
+    """Return whether the item is an endless loop's self-play, and the shape is that of urgent work."""
+    if shape.work_type not in URGENT_TYPES or item.spec.campaign is None:
+        return False
+    campaign = tables.campaigns.get(item.spec.campaign.name)
+    return campaign is not None and campaign.order.is_loop_play and shape.variant in _endless_variants(tables)
+
+
+def _endless_variants(tables: TrainingTables) -> set[str]:
+    return {loop.class_key for loop in tables.loops.values() if loop.is_endless and loop.state == ACTIVE}
+
+
 def _queued_urgent_shapes(tables: TrainingTables, work_types: WorkTypes) -> Iterator[ShapeKey]:
     """Yield the shapes of the urgent items that are ready in the queue."""
-    variants = {loop.class_key for loop in tables.loops.values() if loop.is_endless and loop.state == ACTIVE}
+    variants = _endless_variants(tables)
     for key, ready in offered_classes(tables, work_types):
         if key.work_type in URGENT_TYPES and key.variant in variants:
             yield from ready.shapes
@@ -168,31 +205,14 @@ def _due_training_shapes(tables: TrainingTables, work_types: WorkTypes, node_id:
 
 
 def _is_for_worker(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:
-    """Return whether the worker can start an urgent item of this shape now, or is the one to make room for it."""
+    """Return whether the worker can start an urgent item of this shape now."""
     if shape.gang_size or not has_room(tables, spare.node_id, shape.work_type):
         return False
     if spare.refuses(shape) is not None or state_holder(tables, shape) is not None:
         return False
-    return spare.fits(shape) or _worker_to_make_room(tables, shape) == spare.node_id
-
-
-def _worker_to_make_room(tables: TrainingTables, shape: ShapeKey) -> str | None:
-    """Return the one worker that starts no more self-play until such an item fits: that with the least other work.
-
-    Otherwise an item that needs all of a worker's GPUs would never start, because each is refilled when it is free.
-    """
-    candidates = []
-    for node_id, node in tables.nodes.items():
-        if not node.is_worker or not node.is_up or node_id in tables.drained:
-            continue
-        if has_room(tables, node_id, shape.work_type) and worker_refused_because(tables, shape, node) is None:
-            leases = len(tables.indexes.leases.get(node_id, ()))
-            selfplay_leases = tables.indexes.held_types.get((node_id, "selfplay"), 0)
-            candidates.append((leases - selfplay_leases, node_id))
-    if not candidates:
-        return None
-    _, node_id = min(candidates)
-    return node_id
+    if spare.fits(shape):
+        return True
+    return tables.version < RESERVATIONS_SINCE and worker_to_make_room(tables, shape) == spare.node_id
 
 
 def is_awaited(tables: TrainingTables, item: Item, work_types: WorkTypes, spare: FreeCapacity) -> bool:

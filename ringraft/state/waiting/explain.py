@@ -38,6 +38,7 @@ from ringraft.state.queue.scheduling.policy import (
     worker_refused_because,
     yields_to_others,
 )
+from ringraft.state.queue.scheduling.reservations import reserved_workers
 from ringraft.state.queue.scheduling.run_items import why_no_worker
 from ringraft.state.queue.scheduling.suspension import explanation, suspension_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, sort_key
@@ -68,9 +69,11 @@ NAMES_SHOWN = 3
 """The most nodes or classes that a message names. It gives a count of the rest."""
 
 DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
-STATE_TAKEN, KEPT = "trainer_state", "kept"
+STATE_TAKEN, KEPT, RESERVED = "trainer_state", "kept", "reserved"
 OUT_OF_SERVICE, FAILED_IT, AVOIDED = "out_of_service", "failed_it", "avoided"
-TEMPORARY = frozenset({OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
+TEMPORARY = frozenset(
+    {OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, RESERVED, DRAINING, STATE_TAKEN}
+)
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
@@ -110,6 +113,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
         elif substate in substates:
             found[substates[substate]] += count
     checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
+    reserved = reserved_workers(tables)
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key.work_type in tables.paused:
             continue
@@ -117,7 +121,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
         if code is None and state_holder(tables, key) is not None:
             code = "DependencyWait"
         if code is None and checks_left > 0:
-            code, examined = _blocked_by(tables, key, unhealthy)
+            code, examined = _blocked_by(tables, key, unhealthy, reserved)
             checks_left -= examined
         if code is None and not has_leases(tables, key):
             code = "QuotaExceeded"
@@ -136,7 +140,9 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
     return found
 
 
-def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) -> tuple[str | None, int]:
+def _blocked_by(
+    tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers, reserved: Mapping[str, ShapeKey]
+) -> tuple[str | None, int]:
     """Why no worker can take items with these requirements now (None if one can), and how many workers were checked."""
     codes: set[str] = set()
     held = _held_for_a_gang(tables, None) if tables.gang_reservations and not shape.gang_size else None
@@ -144,7 +150,7 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) ->
     for node in tables.nodes.values():
         if node.is_worker:
             examined += 1
-            code = _rejection(tables, shape, node, held, unhealthy)
+            code = _rejection(tables, shape, node, held, unhealthy) or _reservation(tables, shape, node, reserved)
             if code is None:
                 return None, examined
             codes.add(code)
@@ -152,8 +158,8 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) ->
         return "NoMatchingWorker", examined
     if not codes & TEMPORARY:
         return "Unsatisfiable", examined
-    if codes & {BUSY, GANG}:
-        return "WorkersBusy" if BUSY in codes else "GangWait", examined
+    if codes & {BUSY, RESERVED, GANG}:
+        return "WorkersBusy" if codes & {BUSY, RESERVED} else "GangWait", examined
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
@@ -319,10 +325,8 @@ def _worker_reasons(
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"
-    elif BUSY in codes:
-        busy = [node_id for node_id, code in rejections.items() if code == BUSY]
-        message = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
-        yield "WorkersBusy", f"{message}: wait for an item to end, or start another worker"
+    elif codes & {BUSY, RESERVED}:
+        yield "WorkersBusy", _why_busy(tables, one, rejections)
     elif GANG in codes:
         held = [node_id for node_id, code in rejections.items() if code == GANG]
         yield (
@@ -351,6 +355,44 @@ def _worker_reasons(
             states.append(f"out of service ({_listed(out)}; {explanation(record)})")
         advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
         yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
+
+
+def _why_busy(tables: Tables, one: Item, rejections: dict[str, str]) -> str:
+    """Explain that no suitable worker has room, and name the one that makes room for this item or for another."""
+    reserved = reserved_workers(tables)
+    for node_id, shape in reserved.items():
+        if shape == one.spec.shape:
+            first = _first_of(tables, shape)
+            whom = "it" if first == one.spec.work_id else f"{first}, which has the same requirements and goes first"
+            message = f"{tables.nodes[node_id].node_id} is reserved for {whom}, and takes no smaller work until it fits"
+            running = sorted(tables.items[name].spec.work_id for name in tables.indexes.leases.get(node_id, ()))
+            return f"{message}; it still runs {_listed(running)}" if running else message
+    for node_id, code in rejections.items():
+        if code == RESERVED:
+            message = f"{node_id} has room, but is reserved for {_first_of(tables, reserved[node_id.lower()])}"
+            return f"{message}, whose turn it is: wait until that has started, or start another worker"
+    busy = [node_id for node_id, code in rejections.items() if code == BUSY]
+    message = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
+    return f"{message}: when it has its turn, one of them takes no smaller work until it fits"
+
+
+def _first_of(tables: Tables, shape: ShapeKey) -> str:
+    """Name the next item of a shape. A campaign creates its item only when that fits."""
+    queued = tables.indexes.shapes.get(shape)
+    first = None if queued is None else queued.ready.top()
+    if first is None:
+        return f"the next {shape.work_type} item of {shape.variant or 'a campaign'}"
+    return tables.items[first[-1]].spec.work_id
+
+
+def _reservation(tables: Tables, shape: ShapeKey, node: NodeRecord, reserved: Mapping[str, ShapeKey]) -> str | None:
+    """``RESERVED`` if the worker keeps the resources for such an item for another one."""
+    node_id = node.node_id.lower()
+    if node_id not in reserved:
+        return None
+    spare = FreeCapacity(tables, node_id, node.capabilities)
+    spare.reserve(reserved[node_id])
+    return None if spare.fits(shape) else RESERVED
 
 
 def _silence_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
@@ -515,7 +557,11 @@ def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[
     """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
     held = _held_for_a_gang(tables, one) if tables.gang_reservations else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
-    codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unhealthy) for node in workers}
+    shape, reserved = one.spec.shape, reserved_workers(tables)
+    codes = {
+        node.node_id: _rejection(tables, shape, node, held, unhealthy) or _reservation(tables, shape, node, reserved)
+        for node in workers
+    }
     avoided = () if one.spec.retries is None else one.spec.retries.avoided
     asked = one.spec.new.avoided_nodes
     codes |= {name: AVOIDED if name.lower() in asked else FAILED_IT for name in codes if name.lower() in avoided}

@@ -579,6 +579,14 @@ def play_with_records(machine: StateMachine) -> None:
     machine.apply(index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(complete),)))
 
 
+def play_with_a_reservation(machine: StateMachine) -> None:
+    one_cpu, two_cpus = msgpack.packb({"cpus": 1}), msgpack.packb({"cpus": 2})
+    claim = ops.Claim("half-full", ("sized",), 1, None, two_cpus)
+    adds = [ops.Add(NewItem("sized", b"\x80", requirements=needs)) for needs in (one_cpu, two_cpus, one_cpu)]
+    commands = tuple(map(Command, (*adds, claim, claim)))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, commands))
+
+
 def play_with_a_copy(machine: StateMachine) -> None:
     """The cancel at the end leaves deferred work, of which every entry does some."""
     index = machine.index + 1
@@ -609,6 +617,7 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     tables = machine.tables
     for make in (lambda: ops.DeleteRuns(("gone_2p",)), lambda: ops.AdvanceDeletion(*tables.deletions)):
         machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
+    play_with_a_reservation(machine)
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks

@@ -93,7 +93,7 @@ def test_one_node_makes_room_for_a_training_that_needs_all_of_it():
     held = {node: queue.claim(node, 3) for node in ("a", "b")}
     for node in held:
         finish(queue, held[node].pop(), {"sha256": sha(queue), "games": 2})
-    assert not queue.machine.could_claim(ops.Claim("a", None, 1, None, None)) and queue.claim("a") == []
+    assert queue.claim("a") == [] and not queue.machine.could_claim(ops.Claim("a", None, 1, None, None))
     assert queue.claim("b")[0]["work_type"] == "selfplay"
     for item in held["a"]:
         finish(queue, item, {"sha256": sha(queue), "games": 2})

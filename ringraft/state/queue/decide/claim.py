@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
@@ -38,6 +38,7 @@ from ringraft.state.queue.scheduling.policy import (
     offered_classes,
     room_for,
 )
+from ringraft.state.queue.scheduling.reservations import ended_reservations, overtaken_shape, reserve, reserved_shape
 from ringraft.state.queue.scheduling.suspension import suspension_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.tables import QueueTables
@@ -60,15 +61,16 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
         return Decision(Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)}))
     spare = spare_of(tables, op)
     count = min(op.max_items, limits.claim_items_max, room, TOKENS_PER_ENTRY - at.grants)
-    if count > 0 and (tables.indexes.unclaimed_grants or tables.gang_reservations or tables.preempt_reservations):
-        decision = (
-            gang.collect(tables, op, at)
-            # An item reserved by preemption goes before gangs. Otherwise a gang that was preempted on this node would
-            # form and be preempted again.
-            or preempt.claim_reserved(tables, op, spare, lease_ms, at)
-            or _join(tables, op, spare, lease_ms, at, is_bound=True)
-        )
+    if count > 0 and (tables.indexes.unclaimed_grants or tables.preempt_reservations):
+        # An item reserved by preemption goes before gangs. Otherwise a gang that was preempted on this node would
+        # form and be preempted again.
+        decision = gang.collect(tables, op, at) or preempt.claim_reserved(tables, op, spare, lease_ms, at)
         if decision is not None:
+            return decision
+    if tables.reservations or tables.indexes.kept:
+        spare.reserve(reserved_shape(tables, op.work_types, spare))
+    if count > 0 and tables.gang_reservations:
+        if (decision := _join(tables, op, spare, lease_ms, at, is_bound=True)) is not None:
             return decision
     op = narrowed(tables, op, spare) if tables.indexes.kept else op
     if op.copies and (decision := copies.grant_copies(tables, op, spare, count, lease_ms, at)) is not None:
@@ -76,12 +78,34 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
     if count > 0 and tables.indexes.loop_leases and tables.version < copies.COPIES_SINCE:
         if (decision := tables.take_over(op, spare, count, lease_ms, at)) is not None:
             return decision
-    return _grant(tables, op, spare, count, lease_ms, at)
+    granted = _grant(tables, op, spare, min(count, 1) if spare.has_made_room else count, lease_ms, at)
+    return granted if isinstance(granted, Decision) else _grant_without_overtaking(tables, op, granted, lease_ms, at)
+
+
+class Overtaking(NamedTuple):
+    """A claim would overtake an item of ``shape`` after this many grants."""
+
+    shape: ShapeKey
+    grants: int
+
+
+def _grant_without_overtaking(
+    tables: QueueTables, op: ops.Claim, overtaking: Overtaking, lease_ms: int, at: EntryContext
+) -> Decision:
+    """Grant the items that go first. If there are none, reserve the node, and grant one that fits beside."""
+    spare = spare_of(tables, op)
+    if not overtaking.grants:
+        spare.reserve(overtaking.shape)
+    decision = _grant(tables, op, spare, max(1, overtaking.grants), lease_ms, at)
+    assert isinstance(decision, Decision)
+    if not overtaking.grants:
+        decision.records = {**decision.records, **reserve(tables, overtaking.shape, spare.node_id, at)}
+    return decision
 
 
 def _grant(
     tables: QueueTables, op: ops.Claim, spare: FreeCapacity, count: int, lease_ms: int, at: EntryContext
-) -> Decision | Rejected:
+) -> Decision | Overtaking:
     """Grant up to ``count`` items in fair-share order."""
     maker = tables.item_maker(op, at, spare)
     made, join = (NOTHING, dict.items) if maker is None else (maker.items, maker.join)
@@ -94,6 +118,7 @@ def _grant(
     # The fair queue counts an item against ``spare`` before the item has a token. A shared GPU's id needs the token, so
     # the grants are counted again in ``granted``.
     granted: FreeCapacity | None = None
+    shapes: list[ShapeKey] = []
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     expires_log_ms, expires_wall_ms = at.log_ms + lease_ms, at.wall_ms + lease_ms
     for token, name in enumerate(turns.take_up_to(count), first_token):
@@ -104,24 +129,31 @@ def _grant(
                 break
             return gang.offer(tables, item, op, spare, lease_ms, at)
         grant = Grant(op.node_id, token, lease_ms, expires_log_ms, expires_wall_ms)
+        queued = item
         if item.spec.new.class_key:
             item = tables.bound_late(item)
         shared_gpus: tuple[int, ...] = ()
         if item.spec.new.requirements:
             granted = granted or spare_of(tables, op)
+            if not spare.is_reserved and (large := overtaken_shape(tables, queued, shapes, op.work_types, granted)):
+                return Overtaking(large, len(items))
             shared_gpus = granted.take(item.spec.shape, token)
+        shapes += (queued.spec.shape,)
         items[name] = _leased(item, ASSIGNED, grant, item.progress, shared_gpus)
         if name in made:
             events.append(("WORK_ADDED", item_event_data(item.spec)))
         events.append(("WORK_CLAIMED", lease_event_data(item.spec, grant)))
+    ended = ended_reservations(tables, shapes, spare) if tables.reservations else NOTHING
     if not items:
-        answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room_for(tables, op.node_id))})
+        reasons = why_empty(tables, op, room_for(tables, op.node_id), is_reserving=spare.is_reserved and count > 0)
+        answer = Done({"claimed": [], "tokens": [], "reasons": reasons})
         if pending and maker is not None:
-            return Decision(answer, {**pending}, events, added=len(pending), records=maker.records())
+            return Decision(answer, {**pending}, events, added=len(pending), records={**maker.records(), **ended})
         decision = _offer_when_idle(tables, op, spare, lease_ms, at) if count > 0 else None
-        return decision or Decision(answer, nodes=postpone_expiry(tables, spare.node_id, at))
+        return decision or Decision(answer, nodes=postpone_expiry(tables, spare.node_id, at), records=ended)
     claimed = [item.spec.work_id for item in items.values() if item is not None]
     tokens = list(range(first_token, first_token + len(items)))
+    records = {**turns.submitters(), **(maker.records() if maker else {}), **gang.withdraw(tables, spare.node_id)}
     leases = tuple(zip(items, tokens, strict=True))
     return Decision(
         Done({"claimed": claimed, "tokens": tokens, "reasons": {}}),
@@ -132,7 +164,7 @@ def _grant(
         added=len(made),
         grants=len(items),
         clock=turns.clock(),
-        records={**turns.submitters(), **(maker.records() if maker else {}), **gang.withdraw(tables, spare.node_id)},
+        records={**records, **ended},
         key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, leases=leases),
     )
 
@@ -226,11 +258,19 @@ def spare_of(tables: QueueTables, op: ops.Claim) -> FreeCapacity:
     return FreeCapacity(tables, op.node_id.lower(), capabilities_of(tables, op), op.games)
 
 
+def unreserved_spare_of(tables: QueueTables, op: ops.Claim) -> FreeCapacity:
+    """The free capacity of the claiming node, without what it keeps for a large item."""
+    spare = spare_of(tables, op)
+    if tables.reservations or tables.indexes.kept:
+        spare.reserve(reserved_shape(tables, op.work_types, spare))
+    return spare
+
+
 def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
-    """Whether the claim would be granted anything now, apart from copies. Checks each shape at most once."""
+    """Whether the claim would be granted anything now, apart from copies, or would reserve its node."""
     if op.max_items < 1 or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
         return False
-    spare = spare_of(tables, op)
+    spare = unreserved_spare_of(tables, op)
     if any(_asks_for(tables, op, work_id) for work_id in tables.indexes.unclaimed_grants.get(spare.node_id, ())):
         return True
     found, may_join = current_gang_reservation(tables), False
@@ -260,7 +300,7 @@ def _asks_for(tables: QueueTables, op: ops.Claim, work_id: str) -> bool:
     return op.work_types is None or tables.items[work_id].spec.shape.work_type in op.work_types
 
 
-def why_empty(tables: QueueTables, op: ops.Claim, room: int) -> dict[str, int]:
+def why_empty(tables: QueueTables, op: ops.Claim, room: int, *, is_reserving: bool = False) -> dict[str, int]:
     """Count the items of the requested types that this claim could not get, by reason."""
     spare = spare_of(tables, op)
     is_off = is_drained(tables, op.node_id)
@@ -274,7 +314,7 @@ def why_empty(tables: QueueTables, op: ops.Claim, room: int) -> dict[str, int]:
         for key, shape in of_class.shapes.items():
             refused = spare.refuses(key)
             code = "NoMatchingWorker" if refused is not None else fits
-            if code == "Ready" and not spare.fits(key):
+            if code == "Ready" and (not spare.fits(key) or is_reserving):
                 code = "WorkersBusy"
             if code == "Ready" and key.gang_size:
                 code = "GangWait"

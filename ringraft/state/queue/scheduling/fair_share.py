@@ -238,7 +238,8 @@ class FairQueue:
                 shape
                 for shape in of_class.shapes.values()
                 if spare.refuses(shape.key) is None
-                and (gang_may_take_turn(shape.key) if shape.key.gang_size else not only_gangs and spare.fits(shape.key))
+                and (gang_may_take_turn(shape.key) if shape.key.gang_size else not only_gangs)
+                and spare.fits(shape.key)
             ]
             if shapes:
                 queues[key] = ClassQueue(shapes, spare)

@@ -41,7 +41,7 @@ def may_offer(tables: QueueTables, item: Item, spare: FreeCapacity, work_types: 
     shape = item.spec.shape
     if work_types is not None and shape.work_type not in work_types:
         return False
-    return has_room(tables, spare.node_id, shape.work_type) and (spare.refuses(shape) is None)
+    return has_room(tables, spare.node_id, shape.work_type) and spare.refuses(shape) is None and spare.fits(shape)
 
 
 def valid_offers(tables: QueueTables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:

@@ -1,7 +1,7 @@
 """Items that are kept for one worker for a while, such as a training for the machine that has its games.
 
-The worker is the target in the item's shape, so other workers' claims pay nothing for the rule. The worker itself gets
-no other kind of work first. The leader frees the item when the worker is not going to take it soon.
+The worker is the target in the item's shape, so other workers' claims pay nothing for the rule. The worker itself is
+reserved for the item (``reservations``). The leader frees the item when the worker is not going to take it soon.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from ringraft.state.queue.scheduling.policy import (
     offered_classes,
     worker_refused_because,
 )
+from ringraft.state.queue.scheduling.reservations import RESERVATIONS_SINCE
 from ringraft.state.queue.tables import QueueTables
 
 
@@ -48,7 +49,9 @@ def freed(item: Item) -> Item:
 
 
 def narrowed(tables: QueueTables, op: Claim, spare: FreeCapacity) -> Claim:
-    """The claim for only the work types of what is kept for its node. So the node also makes room for a large item."""
+    """Before there were reservations: the claim for only the work types of what is kept for its node."""
+    if tables.version >= RESERVATIONS_SINCE:
+        return op
     items = (tables.items[name] for name in tables.indexes.kept.get(spare.node_id, ()))
     if not (shapes := [item.spec.shape for item in items if item.is_ready]):
         return op

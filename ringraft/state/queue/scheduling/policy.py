@@ -56,6 +56,9 @@ OPERATOR = "admin"
 SHARES_SINCE = 5
 """Since this version, submitters take turns before their classes do."""
 
+NO_SHARED_GPU = -1
+"""An id that no shared GPU has."""
+
 SATISFIABLE_MAX = 8192
 """The most shapes in the satisfiability cache."""
 
@@ -267,7 +270,18 @@ def has_room(tables: QueueTables, node_id: str, work_type: str) -> bool:
 class FreeCapacity:
     """The free capacity of a node (lower-case id), after its leases and the grants of the current claim."""
 
-    __slots__ = ("_does_count", "_load", "_offer", "_states", "_tables", "capabilities", "has_shrunk", "node_id")
+    __slots__ = (
+        "_does_count",
+        "_load",
+        "_offer",
+        "_reserved",
+        "_states",
+        "_tables",
+        "capabilities",
+        "has_made_room",
+        "has_shrunk",
+        "node_id",
+    )
 
     def __init__(self, tables: QueueTables, node_id: str, capabilities: bytes, offer: bytes | None = None) -> None:
         """``offer`` is by default the one that the node registered."""
@@ -284,6 +298,38 @@ class FreeCapacity:
         """The states that the grants of the current claim have."""
         self.has_shrunk = False
         """Whether the claim has used any capacity, so that shapes must be checked again."""
+        self._reserved: ShapeKey | None = None
+        self.has_made_room = False
+        """Whether the item for which the node is reserved fits. Then nothing else does."""
+
+    @property
+    def is_loaded(self) -> bool:
+        return bool(self._load)
+
+    @property
+    def is_reserved(self) -> bool:
+        return self._reserved is not None
+
+    def reserve(self, shape: ShapeKey | None) -> None:
+        """Keep the resources for an item of this shape from other work (``reservations``)."""
+        self.has_made_room = shape is not None and self.has_resources(shape)
+        self._reserved = shape
+
+    def fits_beside(self, shape: ShapeKey, reserved: ShapeKey) -> bool:
+        """Whether such an item would take nothing that an item of the ``reserved`` shape needs."""
+        load = Load() if self._load is None else self._load.copy()
+        load.add(self._tables.requirements_of(reserved))
+        # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
+        requirements = self._tables.requirements_of(shape)
+        return load.leaves_room(requirements, self.capabilities, self._tables.version, runs_on=NO_SHARED_GPU)
+
+    def _reservation_allows(self, shape: ShapeKey) -> bool:
+        if self._reserved is None:
+            return True
+        if self.has_made_room:
+            # A campaign's training gets its target only once it is created.
+            return shape in (self._reserved, self._reserved._replace(target_node=None))
+        return self.fits_beside(shape, self._reserved)
 
     def refuses(self, shape: ShapeKey) -> str | None:
         """The reason why the node could not run an item with these requirements even when idle, or None."""
@@ -295,6 +341,8 @@ class FreeCapacity:
         A state (``Questions.states_needed``) is such a resource, of which the cluster has one.
         """
         if (self._states or self._tables.indexes.state_holders) and self._lacks_state(shape):
+            return False
+        if self._reserved is not None and not self._reservation_allows(shape):
             return False
         return self._load is None or self.has_resources(shape)
 
@@ -311,8 +359,8 @@ class FreeCapacity:
         return needed is not None and any(overlap(needed, taken) for taken in self._states)
 
     def fits(self, shape: ShapeKey) -> bool:
-        """Whether the node has free resources for such an item. Always true for a gang, which waits for them."""
-        return shape.gang_size > 0 or self.has(shape)
+        """Whether the node has free resources for such an item. A gang waits for them, unless they are reserved."""
+        return self._reservation_allows(shape) if shape.gang_size else self.has(shape)
 
     def give_back(self, item: Item) -> None:
         """Count the resources of this leased item as free."""
