@@ -15,7 +15,7 @@ FORM: Final = f"{RUN_FORM}[@N]"
 UNNAMED: Final = "-"
 """Stands for the name of a run that has none. No run can have this name."""
 _TYPED: Final = re.compile(r"(?P<variant>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
-_VARIANT: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_([0-9]{1,3})p")
+VARIANT: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_([0-9]{1,3})p")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +32,7 @@ class RunKey:
     @lru_cache(maxsize=4096)
     def of(key: str) -> RunKey:
         """Read a stored key, which can be any text, because earlier releases took any."""
-        variant, _, name = key.partition(":")
-        return RunKey(variant, name)
+        return RunKey(*RunKey.split(key))
 
     @staticmethod
     def parse(text: str) -> RunKey:
@@ -45,10 +44,26 @@ class RunKey:
         return RunKey(parts["variant"], name, None if parts["generation"] is None else int(parts["generation"]))
 
     @staticmethod
-    def join(variant: str, name: str | None) -> str:
-        return f"{variant}:{name}" if name else variant
+    def split(key: str) -> tuple[str, str]:
+        variant, _, name = key.partition(":")
+        return variant, name
 
     @staticmethod
+    def join(variant: str, name: str | None) -> str:
+        return f"{variant}:{name}" if name and name != UNNAMED else variant
+
+    @staticmethod
+    def has_name(text: str) -> bool:
+        """Whether a name is written, even ``-``."""
+        return ":" in text
+
+    @staticmethod
+    def named_range(variant: str) -> tuple[str, str]:
+        """The keys of a variant's named runs sort between these two."""
+        return f"{variant}:", f"{variant};"
+
+    @staticmethod
+    @lru_cache(maxsize=1024)  # Each added item needs it.
     def join_players(board_type: str, players: int) -> str:
         return f"{board_type}_{players}p"
 
@@ -64,7 +79,7 @@ class RunKey:
 
     @property
     def players(self) -> int | None:
-        found = _VARIANT.fullmatch(self.variant)
+        found = VARIANT.fullmatch(self.variant)
         return int(found[1]) if found else None
 
     @property
@@ -84,6 +99,12 @@ class RunKey:
     @property
     def board(self) -> str:
         return self.split_board(self.without_players)[1]
+
+    def stands_for(self, other: RunKey) -> bool:
+        """Whether this is the variant of ``other``, perhaps without its board or its players."""
+        return self.variant == other.board_type or (
+            self.without_players in (other.board_type, other.game) and self.players in (None, other.players)
+        )
 
     @property
     def run(self) -> str:

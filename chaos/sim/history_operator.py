@@ -5,11 +5,11 @@ from __future__ import annotations
 import random
 
 from chaos.sim.plan import Plan
+from ringraft.run_key import RunKey
 from ringraft.state import commands as ops
 from ringraft.state.records import Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions, generations
-from ringraft.state.training.datasets import SEPARATOR, joined
 
 GAME, VARIANT = "history", "history_2p"
 ADVANCES = 40
@@ -23,8 +23,8 @@ def has_history_operator(plan: Plan) -> bool:
 def history_command(rng: random.Random, tables: Tables) -> ops.Op:
     """A command that often takes effect, because it names datasets and generations that exist."""
     known = [VARIANT, *sorted(key for key in tables.datasets if key.startswith(VARIANT))]
-    key, other = rng.choice(known), rng.choice((rng.choice(known), joined(VARIANT, f"e{rng.randrange(30)}")))
-    name, number = key.partition(SEPARATOR)[2], rng.choice(generations.numbers(tables, key) or [1])
+    key, other = rng.choice(known), rng.choice((rng.choice(known), RunKey.join(VARIANT, f"e{rng.randrange(30)}")))
+    name, number = RunKey.of(key).name, rng.choice(generations.numbers(tables, key) or [1])
     node, model, state = rng.choice("xyz"), rng.randbytes(32), (rng.randbytes(32),)
     played = tuple((0, 2, 10, ((rng.randbytes(32), 9),)) for _ in range(rng.randint(1, 4)))
     origins = (("", node, b"", number, 1),) * len(played)

@@ -1,52 +1,19 @@
-"""``GAME[:NAME][@N]``, which names a run or one of its generations, and the number of players in such a name."""
+"""The names of the runs in a group of seeds, and the number of players that ratings assume."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final
 
 from ringraft.base.outcomes import first_few
+from ringraft.run_key import UNNAMED, RunKey
 
-RUN_FORM: Final = "GAME[:NAME]"
-FORM: Final = f"{RUN_FORM}[@N]"
-UNNAMED: Final = "-"
-"""Stands for the name of a run that has none. No run can have this name."""
 PLAYERS_DEFAULT: Final = 2
 RUNS_COMPARED_MAX: Final = 48
 SEEDS_MAX: Final = RUNS_COMPARED_MAX // 2
 """Two groups of this size fit into one comparison."""
-_PARTS: Final = re.compile(r"(?P<game>[^:@]+)(?::(?P<name>[^@]+))?(?:@(?P<generation>[0-9]{1,9}))?")
 _SEED: Final = re.compile(r"(?:\A|-)seed([1-9][0-9]?)\Z")
-
-
-@dataclass(frozen=True, slots=True)
-class RunName:
-    """Only the cluster knows whether it exists."""
-
-    game: str
-    """A game or a variant. Before ``@N``, a run's name may stand here too."""
-    name: str | None = None
-    generation: int | None = None
-
-    @classmethod
-    def parse(cls, text: str) -> RunName:
-        """The name ``-`` is the run without a name. Raises ValueError."""
-        parts = _PARTS.fullmatch(text)
-        if parts is None or not parts["game"].strip("."):
-            raise ValueError(f"{text!r} is not of the form {FORM}; write it as hex8, hex8:baseline or hex8:baseline@40")
-        name = None if parts["name"] == UNNAMED else parts["name"]
-        generation = None if parts["generation"] is None else int(parts["generation"])
-        return cls(parts["game"], name, generation)
-
-    @property
-    def run(self) -> str:
-        """The text without the generation, as the API's ``config`` takes it."""
-        return self.game if self.name is None else f"{self.game}:{self.name}"
-
-    def __str__(self) -> str:
-        return self.run if self.generation is None else f"{self.run}@{self.generation}"
 
 
 def with_seed(name: str | None, number: int) -> str:
@@ -67,15 +34,14 @@ def without_seed(name: str) -> str:
 
 def group_hint(run: str, all_runs: Iterable[str], next_step: str = "name one of its runs") -> str:
     """Return the end of an error about a missing run, if ``--seeds`` has made runs from its name. Otherwise empty."""
-    variant, _, name = run.partition(":")
+    variant, name = RunKey.split(run)
     stem = name or UNNAMED
-    names = {other.partition(":")[2] for other in all_runs if other.startswith(f"{variant}:")}
+    names = {other.name for other in map(RunKey.of, all_runs) if other.variant == variant}
     numbers = sorted(number for other in names if (number := seed_number(other)) and without_seed(other) == stem)
-    seeds = [f"{variant}:{with_seed(name, number)}" for number in numbers]
+    seeds = [RunKey.join(variant, with_seed(name, number)) for number in numbers]
     return f"; that is a group of seeds, so {next_step}: {first_few(seeds)}" if seeds else ""
 
 
 def players_of(variant: str) -> int:
-    """Return the number of players in a variant, such as 3 for ``hex8_3p``. The default is two."""
-    found = re.search(r"_([2-9]|[1-9][0-9]{1,2})p\Z", variant)
-    return int(found[1]) if found else PLAYERS_DEFAULT
+    """Return the number of players in a variant, such as 3 for ``hex8_3p``. It is at least two."""
+    return max(RunKey.of(variant).players or 0, PLAYERS_DEFAULT)

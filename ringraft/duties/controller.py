@@ -8,10 +8,10 @@ from typing import Final
 
 from ringraft.base.timeslice import yield_to_others
 from ringraft.duties.duty import Duty, DutyContext
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Op, TakeStep
 from ringraft.state.model import Applied, Done, Event, Rejected
 from ringraft.state.records import ACTIVE, AncestryRecord
-from ringraft.state.training.datasets import joined
 from ringraft.state.training.protection import check_of
 from ringraft.training.controller.run import decide
 from ringraft.training.controller.short_windows import runs_of_campaigns
@@ -73,7 +73,7 @@ class Controller(Duty):
         keys = {key for key, ancestry in tables.ancestries.items() if ancestry is not self._settled[key]}
         keys.update(loop.key for loop in tables.loops.values() if loop.state == ACTIVE)
         keys.update(runs_of_campaigns(tables))
-        keys.update(joined(*run) for run in tables.indexes.steps)
+        keys.update(RunKey.join(*run) for run in tables.indexes.steps)
         keys.update(key for key in tables.strengths if (check := check_of(tables, key)) and check.step)
         return sorted(keys)
 

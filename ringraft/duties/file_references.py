@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ringraft.data.file_set import FileSet
+from ringraft.run_key import RunKey
 from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
@@ -230,7 +231,7 @@ def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Itera
 
 def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
     """The window sizes of a dataset's training campaigns and of its newest training, also with ``games_from``."""
-    names = tables.indexes.rules.get(dataset.key.partition(datasets.SEPARATOR)[0], ())
+    names = tables.indexes.rules.get(RunKey.of(dataset.key).variant, ())
     orders = (tables.campaigns[name].order for name in names)
     keys = {dataset.key, *datasets.trainers_on(tables, dataset.key)}
     sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) in keys}

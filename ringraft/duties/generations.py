@@ -9,8 +9,8 @@ from ringraft.archive.backlog import Backlog
 from ringraft.archive.store import Archive, ArchiveBusy
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
+from ringraft.run_key import RunKey
 from ringraft.state.commands import RecallGenerations
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.generation import GENERATIONS_MAX, RECALLED_MAX, recall_basis
 from ringraft.training.history.lines import read_lines
 from ringraft.training.history.results import Results
@@ -37,7 +37,7 @@ class GenerationRecaller(Duty):
             log.info("cannot record the earlier generations yet action=duty_waits fault=%r", fault)
 
     async def _recall(self, key: str) -> None:
-        basis, variant = recall_basis(self._tables, key), key.partition(SEPARATOR)[0]
+        basis, variant = recall_basis(self._tables, key), RunKey.of(key).variant
         index = self._replica.machine.index
         await self._backlog.wait_stored(index)
         if self._backlog.is_scanning or (len(self._backlog) and self._archive.archived_index < index):

@@ -13,6 +13,7 @@ from typing import Any, Final
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.base.schema import ID, Checker
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.run_key import RunKey
 from ringraft.state.training.declaration import Declaration
 
 OPTIONS: Final = ("simulations", "first_simulations", "epochs")
@@ -84,7 +85,8 @@ class Description(Declaration):
         if named := self.variant_name(players, params if isinstance(params, Mapping) else {}):
             return named
         players = config.get("num_players", PLAYERS_DEFAULT)
-        return f"{self.name}_{players}p" if type(players) is int and _is_id(self.name) and 0 <= players <= 999 else ""
+        is_valid = type(players) is int and _is_id(self.name) and 0 <= players <= 999
+        return RunKey.join_players(self.name, players) if is_valid else ""
 
     def option(self, config: Params, name: str, *, stage: str) -> int | None:
         """Return an option of ``config`` or its default, or None if the stage's items do not get it."""

@@ -42,8 +42,8 @@ from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault
 from ringraft.games.points import DEALS_MAX, HOW_TO, SIDES, Rounds
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.run_key import RunKey
 from ringraft.state.model import ATTEMPTS_DEFAULT
-from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.declaration import Declaration
 from ringraft.state.training.releases import FIRST_WITH_GAMES
 
@@ -318,7 +318,7 @@ class Manifest:
     @property
     def board_type(self) -> str:
         """The name that items give, such as ``discs.hex7``."""
-        return f"{self.name}{BOARD_SEPARATOR}{self.board}" if self.board else self.name
+        return RunKey.join_board(self.name, self.board)
 
     @property
     def board_params(self) -> frozenset[str]:
@@ -601,7 +601,7 @@ def _board_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     boards, defaults = _map_at(game, "boards"), _map_at(game, "params")
     needed = {name: setter for name, setter in _board_params(game).items() if name not in defaults}
     for board, values in list(boards.items())[:BOARDS_MAX]:
-        where, board_type = f"boards.{board[:ID_CHARS_MAX]}", f"{game.get('name')}{BOARD_SEPARATOR}{board}"
+        where, board_type = f"boards.{board[:ID_CHARS_MAX]}", RunKey.join_board(str(game.get("name")), board)
         if len(board) <= BOARD_CHARS_MAX < len(board_type):
             yield where, f"{shown(board_type)} has more than {BOARD_CHARS_MAX} characters; shorten one of the names"
         for name, setter in needed.items():

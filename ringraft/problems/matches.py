@@ -13,11 +13,11 @@ from ringraft.base.run_name import players_of
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
 from ringraft.problems.training import Training, trainings
+from ringraft.run_key import RunKey
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.outliers import set_aside
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import settings_of
@@ -123,7 +123,7 @@ def _uneven(training: Training, score: float) -> Problem:
     cause = f"its models score {score:.2f} against themselves, where 0.5 is even, so its gates and ratings are wrong"
     fix = (
         "give the candidate one seat in turn and the opponent all others, and add the game again; then, to exclude "
-        f"the results so far, run ringraft elo exclude {training.key.partition(SEPARATOR)[0]} --until 0s"
+        f"the results so far, run ringraft elo exclude {RunKey.of(training.key).variant} --until 0s"
     )
     return training.problem(Kind.MATCH_UNEVEN, ERROR, "has uneven matches", cause, fix)
 

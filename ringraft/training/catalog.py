@@ -17,8 +17,8 @@ from ringraft.games.arguments import GAME_FIELDS, OPPONENT_TYPES, REGISTERED_STA
 from ringraft.games.description import Description, Params, why_fixed
 from ringraft.games.manifest import NO_OPPONENT
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.run_key import RunKey
 from ringraft.state.records import GameRecord
-from ringraft.state.training.boards import BOARD_SEPARATOR
 from ringraft.state.training.declaration import Declaration
 from ringraft.training.builtin import games
 from ringraft.training.ratings.results import model_of
@@ -69,7 +69,7 @@ def registered(record: GameRecord, name: str = "") -> Description:
 def _from_declaration(name: str, agents: tuple[str, ...], declared: Declaration) -> Description:
     """Return a game from a game.yaml. An item or a plan gives only the name; the cluster knows the rest."""
     players, fixed_params = declared.players, frozenset[str]()
-    if declared.boards and (board := name.partition(BOARD_SEPARATOR)[2]):
+    if declared.boards and (board := RunKey.split_board(name)[1]):
         declared = replace(declared, params={**declared.params, **declared.boards[board]})
         fixed_params = frozenset(each for values in declared.boards.values() for each in values)
     known = declared.params

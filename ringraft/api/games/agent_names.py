@@ -16,9 +16,9 @@ from ringraft.base import player_name
 from ringraft.base.schema import Array, Checker, Fault, Field, Object, String, nearest, shown
 from ringraft.games.arguments import MODEL_FIELDS, NAMED_AGENT
 from ringraft.games.description import Description
+from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.boards import game_name
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.training.ratings.results import model_of
 
@@ -71,7 +71,7 @@ def agents_in(config: Mapping[str, Any]) -> Iterator[str]:
 
 def resolved(tables: Tables, config: Mapping[str, Any], variant: str) -> dict[str, Any]:
     """Return the config with hashes in place of the names that the variant's models have."""
-    fixed = game_catalog.of_config(tables, {"board_type": game_name(variant)}).agents
+    fixed = game_catalog.of_config(tables, {"board_type": RunKey.of(variant).board_type}).agents
     agents = {name: agent for agent, name in names_of(tables, variant).items() if name not in fixed}
 
     def agent_of(text: Any) -> Any:
@@ -120,7 +120,7 @@ def _advice(tables: Tables, game: Description, variant: str, agent: str) -> str 
     """Return None for what seems meant as a fixed agent or a generation."""
     stem, names = agent.partition("@")[0], names_of(tables, variant).values()
     near = next((name for name in names if name.rpartition(".")[0] == stem), None) or nearest(stem, names)
-    is_run = ":" in stem or model_names.key_of(tables, stem, variant) is not None
+    is_run = RunKey.has_name(stem) or model_names.key_of(tables, stem, variant) is not None
     is_generation = stem != agent and (is_run or not (near or "." in stem or " " in stem))
     if is_generation or not player_name.is_name(stem) or (not near and nearest(stem, game.agents)):
         return None

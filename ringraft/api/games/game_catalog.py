@@ -8,9 +8,9 @@ from typing import Any
 
 from ringraft.base.schema import nearest, shown
 from ringraft.games.description import Description
+from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, game_named
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.boards import game_named
 from ringraft.state.training.games import has_own_executor, offered_games
 from ringraft.training import catalog
 
@@ -33,11 +33,11 @@ def why_unknown(tables: Tables, name: str) -> str:
     """The error message for a game name that is neither registered nor built in."""
     if obstacle := catalog.UNPLAYABLE.get(name):
         return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
-    own_name, _, board = name.partition(BOARD_SEPARATOR)
+    own_name, board = RunKey.split_board(name)
     if board and (game := tables.games.get(own_name)) is not None:
         fix = f"its boards are {', '.join(game.boards)}" if game.boards else "name its boards in game.yaml"
         return f"{own_name} has no board {shown(board)}; {fix}"
-    boards = (f"{game.name}{BOARD_SEPARATOR}{each}" for game in tables.games.values() for each in game.boards)
+    boards = (RunKey.join_board(game.name, each) for game in tables.games.values() for each in game.boards)
     near = _nearest_game(name.lower(), frozenset((*tables.games, *boards)), offered_games(tables))
     hint = f"did you mean {near!r}?" if near else "add it with `ringraft game add DIR`;"
     return f"there is no game {shown(name)}; {hint} `ringraft game list` shows the known ones"
@@ -64,7 +64,7 @@ def has_runs_without_board(tables: Tables, name: str) -> bool:
     """Whether a game has been trained under its name alone, before it had boards."""
     keys = [*tables.configs, *tables.lineages, *tables.datasets]
     keys += [loop.key for loop in tables.loops.values() if not loop.has_ended]
-    return any(game_name(key.partition(SEPARATOR)[0]) == name for key in keys if key.startswith(f"{name}_"))
+    return any(RunKey.of(key).board_type == name for key in keys)
 
 
 def board_type_of(tables: Tables, name: str) -> str:
@@ -75,13 +75,13 @@ def board_type_of(tables: Tables, name: str) -> str:
     game = tables.games.get(name)
     if game is None or not game.boards or has_runs_without_board(tables, name):
         return name
-    return f"{name}{BOARD_SEPARATOR}{game.boards[0]}"
+    return RunKey.join_board(name, game.boards[0])
 
 
 def variant_with_board(tables: Tables, variant: str) -> str:
     """Like ``board_type_of``, for a variant: ``discs.hex7_3p`` for ``discs_3p``."""
-    name = game_name(variant)
-    return board_type_of(tables, name) + variant.removeprefix(name)
+    run = RunKey(variant)
+    return variant if run.players is None else RunKey.join_players(board_type_of(tables, run.board_type), run.players)
 
 
 def with_board(tables: Tables | None, config: dict[str, Any]) -> dict[str, Any]:

@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of, source_of
+from ringraft.state.training.datasets import key_of, source_of
 from ringraft.state.training.games import TRAINING, game_of
 from ringraft.state.training.lag import is_fresh
 from ringraft.state.training.trainers import trainers_of
@@ -133,18 +134,18 @@ def _from_nothing(tables: Tables, key: str) -> list[str]:
 
 
 def _uses_state(tables: Tables, key: str) -> bool:
-    game = game_of(tables, TRAINING, key.partition(SEPARATOR)[0])
+    game = game_of(tables, TRAINING, RunKey.of(key).variant)
     return game is not None and game.has_state
 
 
 def _reads_only_state(tables: Tables, key: str) -> bool:
-    game = game_of(tables, TRAINING, key.partition(SEPARATOR)[0])
+    game = game_of(tables, TRAINING, RunKey.of(key).variant)
     return game is not None and game.has_state and not game.declaration.state_with_model
 
 
 def _generation_name(tables: Tables, key: str, model: bytes) -> str:
     """The name of a model in another run of the variant, such as ``hex8_2p:a@40``."""
-    variant = key.partition(SEPARATOR)[0]
+    variant = RunKey.of(key).variant
     for other in sorted(generations.runs_of(tables, variant)):
         if other != key and (number := generations.number_of(tables, other, model)):
             return f"{other}@{number}"

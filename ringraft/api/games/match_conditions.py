@@ -13,12 +13,13 @@ from ringraft.api.games import game_catalog
 from ringraft.base.schema import shown
 from ringraft.games.arguments import MODEL_FIELDS
 from ringraft.games.description import Description, Params
+from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import CampaignRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.outliers import MATCH_TYPES
@@ -64,12 +65,12 @@ def _newest_campaign(tables: Tables, key: str, work_types: Sequence[str]) -> Cam
 def _runs_of(tables: Tables, variant: str) -> list[str]:
     """A variant's runs that have models or a loop."""
     keys = {*tables.indexes.generations, *(loop.key for loop in tables.loops.values())}
-    return sorted(key for key in keys if key.partition(SEPARATOR)[0] == variant)
+    return sorted(key for key in keys if RunKey.of(key).variant == variant)
 
 
 def _owner(tables: Tables, key: str, model: str) -> str | None:
     """The run of a model: ``key`` if it has it, or else the first that had it. A fork shares its first model."""
-    digest, runs = bytes.fromhex(model), _runs_of(tables, key.partition(SEPARATOR)[0])
+    digest, runs = bytes.fromhex(model), _runs_of(tables, RunKey.of(key).variant)
     holders = [run for run in runs if generations.number_of(tables, run, digest)]
     if key in holders:
         return key
@@ -83,9 +84,9 @@ def _concerned(tables: Tables, key: str, config: Mapping[str, Any]) -> dict[str,
     models = [model_of(agent)[0] for agent in agents if isinstance(agent, str)]
     runs = [run for model in models if model and (run := _owner(tables, key, model.lower()))]
     names_all = "agents" in config or "seats" in config or ("candidate" in config and "opponent" in config)
-    if config.get("promote") or not (names_all or "planner" in config) or (not runs and SEPARATOR in key):
+    if config.get("promote") or not (names_all or "planner" in config) or (not runs and RunKey.of(key).name):
         runs.insert(0, key)
-    runs = runs or _runs_of(tables, key.partition(SEPARATOR)[0])
+    runs = runs or _runs_of(tables, RunKey.of(key).variant)
     return {run: params for run in runs if (params := params_of_run(tables, run)) is not None}
 
 
@@ -124,8 +125,8 @@ def for_match(tables: Tables, key: str, config: dict[str, Any]) -> dict[str, Any
     config = _with_params(game, config, {name: value for name, value in params.items() if name not in differing})
     if config.get("planner") == "gauntlet" and "opponents" not in config and len(runs) == 1 and run != key:
         # The best model of ``key`` would be an opponent, although it may have learned other rules.
-        if SEPARATOR in run and _differing(game, (params, params_of_run(tables, key) or {})):
-            return dict(sorted({**config, "name": run.partition(SEPARATOR)[2]}.items()))
+        if RunKey.of(run).name and _differing(game, (params, params_of_run(tables, key) or {})):
+            return dict(sorted({**config, "name": RunKey.of(run).name}.items()))
     return config
 
 
@@ -179,7 +180,7 @@ def item_warnings(tables: Tables, new: NewItem) -> list[str]:
 
 def run_warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     """For a loop or a campaign that was just started or changed: the other conditions that its ratings rest on."""
-    game, variant = game_catalog.of_config(tables, config), key.partition(SEPARATOR)[0]
+    game, variant = game_catalog.of_config(tables, config), RunKey.of(key).variant
     own = params_of_run(tables, key)
     own = params_of(config) if own is None or "planner" in config else own
     if not game.match_params:

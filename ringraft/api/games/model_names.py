@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ringraft.api.games import game_catalog
-from ringraft.base.run_name import UNNAMED, RunName, group_hint, players_of
+from ringraft.base.run_name import group_hint, players_of
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
+from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.boards import game_name, game_of_variant, share_boards
-from ringraft.state.training.datasets import SEPARATOR, joined
+from ringraft.state.training.boards import game_of_variant, share_boards
 from ringraft.state.training.deletions import all_runs
 from ringraft.state.training.games import STAGE_TYPES, has_own_executor
 from ringraft.training import catalog
@@ -43,20 +43,20 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     found = next((key for key in _possible_keys(tables, name, variant) if is_known(tables, key)), None)
     if found is not None or variant:
         return found
-    named = sorted(key for key in {*tables.lineages, *tables.configs} if key.endswith(SEPARATOR + name))
+    named = sorted(key for key in {*tables.lineages, *tables.configs} if RunKey.of(key).name == name)
     if len(named) > 1:
         raise UnknownModel(f"{name} is the name of runs of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
     return named[0] if named else None
 
 
 def _possible_keys(tables: Tables, name: str, variant: str) -> list[str]:
-    game, _, experiment = name.partition(SEPARATOR)
-    own = variant if game in (UNNAMED, game_name(variant)) else ""
+    game, experiment = RunKey.split(name)
+    own = variant if game in (UNNAMED, RunKey.of(variant).board_type) else ""
     own = own or game_catalog.with_players(tables, {"board_type": game})[1]
     if share_boards(tables, own, variant):
-        own = f"{game_name(own)}_{players_of(variant)}p"
-    on_board = joined(game_catalog.variant_with_board(tables, game), experiment)
-    keys = (joined(variant, name) if variant else "", name, on_board, joined(own, experiment))
+        own = RunKey.join_players(RunKey.of(own).board_type, players_of(variant))
+    on_board = RunKey.join(game_catalog.variant_with_board(tables, game), experiment)
+    keys = (RunKey.join(variant, name) if variant else "", name, on_board, RunKey.join(own, experiment))
     return [key for key in keys if key]
 
 
@@ -69,7 +69,7 @@ def seeds_hint(tables: Tables, name: str, variant: str) -> str:
 def generation(tables: Tables, text: str, variant: str = "") -> tuple[str, int, str]:
     """The key, the number and the model that ``NAME@N`` stands for. Raises UnknownModel."""
     try:
-        named = RunName.parse(text)
+        named = RunKey.parse(text)
     except ValueError as error:
         raise UnknownModel(str(error)) from None
     number = named.generation or 0
@@ -105,7 +105,7 @@ def resolved(
     A game's own agents keep their names. So does a name of no experiment if the config ``is_open``, because a program
     may give it a meaning.
     """
-    variant, hashes = key.partition(SEPARATOR)[0], dict[tuple[str, str], str]()
+    variant, hashes = RunKey.of(key).variant, dict[tuple[str, str], str]()
     for field, found in _names(config):
         try:
             if found[1] == BEST:
@@ -128,7 +128,7 @@ def resolved(
 def _takes_best(tables: Tables, variant: str, is_open: bool) -> bool:
     if (game := game_of_variant(tables, variant)) is not None:
         return BEST not in game.agents
-    name = game_name(variant)
+    name = RunKey.of(variant).board_type
     is_declared = name not in catalog.GAMES or any(has_own_executor(tables, one, name) for one in STAGE_TYPES)
     return not (is_open and is_declared)
 

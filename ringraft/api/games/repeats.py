@@ -14,12 +14,12 @@ import msgpack
 
 from ringraft.api.games import game_catalog, model_names
 from ringraft.games.arguments import BEST, MODEL_FIELDS
+from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import CampaignOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import TRAINING
 from ringraft.training.history.experiments import params_of
@@ -41,7 +41,7 @@ def is_repeat(tables: Tables, key: str, sent: dict[str, Any], stored: Mapping[st
             sent[field] = stored.get(field)
     added = {name: value for name, value in params_of(stored).items() if name not in params_of(sent)}
     if added and isinstance(sent.get("params") or {}, dict):
-        had = {_packed(pair) for pair in _params_of_runs(tables, key.partition(SEPARATOR)[0], stored)}
+        had = {_packed(pair) for pair in _params_of_runs(tables, RunKey.of(key).variant, stored)}
         if any(_packed(pair) not in had for pair in changes.named_params(added).items()):
             return False
         sent["params"] = dict(sorted((added | params_of(sent)).items()))
@@ -68,7 +68,7 @@ def _params_of_runs(tables: Tables, variant: str, config: Mapping[str, Any]) -> 
     for packed in configs:
         yield from changes.named_params(unpacked_map(packed).get("params")).items()
     for key, record in tables.run_changes.items():
-        if key.partition(SEPARATOR)[0] == variant:
+        if RunKey.of(key).variant == variant:
             for change in record.changes:
                 yield from ((difference.name, difference.old) for difference in changes.differences_in(change))
 

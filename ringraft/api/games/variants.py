@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, TypeVar, cast
 
@@ -14,13 +13,11 @@ from ringraft.base.run_name import group_hint
 from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
+from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import game_name
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.deletions import all_runs
 from ringraft.state.training.games import STAGE_TYPES
 
-VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
 NAMES_SHOWN = 10
 WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
 
@@ -34,16 +31,16 @@ def find_game(tables: Tables, name: str) -> Description | None:
 
 def is_variant(tables: Tables, name: str) -> bool:
     """Whether ``name`` has the form of a variant. A registered game may have such a name too."""
-    return bool(VARIANT.fullmatch(name)) and (name not in tables.games or name.rpartition("_")[0] in tables.games)
+    return bool(VARIANT.fullmatch(name)) and (name not in tables.games or RunKey(name).board_type in tables.games)
 
 
 def resolved(tables: Tables, given: str) -> str:
     """The key that ``given`` names. A game's name stands for its default variant. Raises Problem."""
-    name, separator, experiment = given.partition(SEPARATOR)
+    name, experiment = RunKey.split(given)
     if is_variant(tables, name):
-        return game_catalog.variant_with_board(tables, name) + separator + experiment
+        return RunKey.join(game_catalog.variant_with_board(tables, name), experiment)
     variant = game_catalog.with_players(tables, {"board_type": name})[1]
-    key = variant + separator + experiment
+    key = RunKey.join(variant, experiment)
     if not (is_used(tables, key) or is_used(tables, variant) or (variant and find_game(tables, name))):
         raise Problem("not_found", game_catalog.why_unknown(tables, name))
     return key
@@ -57,8 +54,7 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
     name = config["board_type"]
     if name in tables.games or not is_variant(tables, name):
         return game_catalog.with_board(tables, config)
-    game, _, suffix = name.rpartition("_")
-    players = int(suffix.removesuffix("p"))
+    game, players = RunKey(name).board_type, RunKey(name).players or 0
     if not PLAYERS_MIN <= players <= PLAYERS_MAX:
         return config
     if config.get("num_players") not in (None, players):
@@ -79,7 +75,7 @@ def with_game(tables: Tables | None, config: dict[str, Any], work_types: Iterabl
         return game_catalog.with_board(tables, config)
     if is_used(tables, game_catalog.with_players(tables, config)[1]):
         return config
-    return split_variant(tables, config) if game_catalog.find(tables, game_name(name), stages) else config
+    return split_variant(tables, config) if game_catalog.find(tables, RunKey.of(name).board_type, stages) else config
 
 
 def of_item(tables: Tables | None, config: dict[str, Any], work_type: str) -> tuple[dict[str, Any], str]:
@@ -91,8 +87,8 @@ def of_item(tables: Tables | None, config: dict[str, Any], work_type: str) -> tu
 
 def scheduled_variant(tables: Tables, given: str) -> str:
     """The variant under which the items of ``given`` are scheduled. Raises Problem."""
-    name, separator, _ = given.partition(SEPARATOR)
-    if separator:
+    name = RunKey.of(given).variant
+    if RunKey.has_name(given):
         raise Problem("not_found", f"{given} is a named run, but work is scheduled by variant; give {name}")
     if not is_variant(tables, name):
         default = game_catalog.with_players(tables, {"board_type": name})[1]
@@ -143,13 +139,11 @@ def model_key(tables: Tables, given: str) -> str:
 
 def namesakes(tables: Tables, key: str) -> list[str]:
     """Return the runs that have the name of the run ``key`` in the other variants of its game."""
-
-    def game_and_name(run: str) -> tuple[str, str]:
-        variant, _, name = run.partition(SEPARATOR)
-        return game_name(variant.rpartition("_")[0]), name
-
     runs = {*tables.configs, *tables.lineages, *tables.datasets, *(loop.key for loop in tables.loops.values())}
-    return sorted(run for run in runs - {key} if SEPARATOR in run and game_and_name(run) == game_and_name(key))
+    own = RunKey.of(key)
+    return sorted(
+        run for run in runs - {key} if own.name == RunKey.of(run).name != "" and own.game == RunKey.of(run).game
+    )
 
 
 def missing_run_hint(tables: Tables, key: str) -> str:
@@ -162,12 +156,11 @@ def missing_run_hint(tables: Tables, key: str) -> str:
 
 def key_to_read(tables: Tables, given: str) -> str:
     """Like ``model_key``, but ``GAME:NAME`` finds the only variant that has such a run. Raises Problem."""
-    key, game = model_key(tables, given), given.partition(SEPARATOR)[0]
+    key, game = model_key(tables, given), RunKey.of(given).variant
     if is_used(tables, key) or any(loop.key == key for loop in tables.loops.values()):
         return key
     runs = namesakes(tables, key)
-    board_types = [run.partition(SEPARATOR)[0].rpartition("_")[0] for run in runs]
-    return runs[0] if len(runs) == 1 and game in (board_types[0], game_name(board_types[0])) else key
+    return runs[0] if len(runs) == 1 and game in (RunKey.of(runs[0]).board_type, RunKey.of(runs[0]).game) else key
 
 
 def is_used(tables: Tables, key: str) -> bool:
@@ -187,9 +180,9 @@ def _alternatives(tables: Tables, key: str) -> str:
     """The end of an error that says what the variant of an unused key has instead."""
     if hint := missing_run_hint(tables, key):
         return hint
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     used = {*tables.configs, *tables.lineages, *tables.datasets}
-    others = sorted(one for one in used if one.startswith(variant + SEPARATOR))
+    others = sorted(one for one in used if RunKey.of(one).variant == variant != one)
     hint = "; its game has no named runs" if experiment else ""
     if others:
         hint = f"; its game has the runs {first_few(others, NAMES_SHOWN)}"

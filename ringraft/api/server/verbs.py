@@ -26,6 +26,7 @@ from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.gpu_models import with_memory
 from ringraft.responses.parts import Items
 from ringraft.responses.work import Added, Claimed, Failed, Renewal, Renewed, WorkItem
+from ringraft.run_key import RunKey
 from ringraft.state.commands import (
     Add,
     AddBatch,
@@ -47,7 +48,6 @@ from ringraft.state.commands import (
 )
 from ringraft.state.model import FailureCause, Key, Limits, NewItem
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import joined
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.trace import traced_request
@@ -475,7 +475,7 @@ def games_offer(
 
 
 def _run_of(body: Body, variant: str) -> str:
-    return joined(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
+    return RunKey.join(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
 
 
 def _start(body: Body, principal: Principal) -> Op:

@@ -12,12 +12,12 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, shown
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.responses.parts import Json
+from ringraft.run_key import RunKey
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.changes import named_params
-from ringraft.state.training.datasets import SEPARATOR, joined
-from ringraft.training.history.experiments import UNNAMED, differing, newest_loop
+from ringraft.training.history.experiments import differing, newest_loop
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.history.recipes import Recipe, deleted_sources, planned_recipe, recipe_of
 
@@ -73,7 +73,7 @@ def _text(value: object) -> str:
 
 def _example(tables: Tables, key: str, name: str) -> tuple[LoopRecord, Recipe]:
     """Return the newest loop and the recipe of the named run. Raises Problem if no new run can have that recipe."""
-    example = joined(key.partition(SEPARATOR)[0], "" if name == UNNAMED else name)
+    example = RunKey.join(RunKey.of(key).variant, name)
     if (loop := newest_loop(tables, example)) is None:
         raise Problem("not_found", f"no loop of {example} is on record, so its settings are unknown; {OTHER_NAME}")
     recipe = recipe_of(tables, example, loop, game_catalog.of_config(tables, config_of(loop)))

@@ -20,11 +20,10 @@ from ringraft.base import player_name
 from ringraft.base.schema import Checker, Fault, Field, Nullable, Object, String, shown
 from ringraft.games.arguments import BEST
 from ringraft.responses.players import AgentNamed
+from ringraft.run_key import RunKey
 from ringraft.state.commands import NameAgents
 from ringraft.state.model import Command
 from ringraft.state.records import AgentName
-from ringraft.state.training.boards import game_name
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.training import catalog
 from ringraft.training.ratings.results import identity, model_of
@@ -47,7 +46,7 @@ VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False, Checker(BODY))
 async def _why_taken(call: Call, variant: str, names: Iterable[str]) -> dict[str, str]:
     """Return the reason for each name that no model can get, because it means another agent."""
     tables, results = call.node.replica.machine.tables, call.node.results
-    game = game_catalog.of_config(tables, {"board_type": game_name(variant)})
+    game = game_catalog.of_config(tables, {"board_type": RunKey.of(variant).board_type})
     recorded = set[str]() if results is None else await results.recorded_agents(variant)
     reasons = {}
     for name in names:
@@ -105,7 +104,7 @@ async def name_agent(call: Call) -> AgentNamed:
     await at_leader(call)
     tables, name = call.node.replica.machine.tables, call.body["name"]
     key = variants.model_key(tables, call.body["config"])
-    variant = key.partition(SEPARATOR)[0]
+    variant = RunKey.of(key).variant
     faults: list[Fault] = []
     config = agent_names.resolved(tables, {"model": call.body["agent"]}, variant)
     agent = identity(model_names.resolved(tables, config, key, faults)["model"], None)

@@ -13,11 +13,11 @@ from ringraft.api.training.older_games import open_volumes
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import shown
 from ringraft.games.loop_settings import LoopSettings
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Fork, SetGamesFrom
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import game_name
-from ringraft.state.training.datasets import SEPARATOR, games_of, span_of, unlisted
+from ringraft.state.training.datasets import games_of, span_of, unlisted
 from ringraft.state.training.generations import ancestry_of
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
@@ -28,9 +28,9 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     settings = LoopSettings.of(config)
     if (name := settings.games_from) is None:
         return ""
-    source = model_names.key_of(tables, name, key.partition(SEPARATOR)[0])
+    source = model_names.key_of(tables, name, RunKey.of(key).variant)
     if source is None:
-        ending = model_names.seeds_hint(tables, name, _variant(key)) or "; `ringraft dataset list` shows them"
+        ending = model_names.seeds_hint(tables, name, RunKey.of(key).variant) or "; `ringraft dataset list` shows them"
         raise Problem("not_found", f"/games_from {shown(name)} names no run{ending}")
     if not settings.endless and not games_of(tables, source).totals.items:
         raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
@@ -40,7 +40,7 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
 def fork_point(tables: Tables, key: str, config: Mapping[str, Any]) -> tuple[str, int, str]:
     """The run, the generation and the model that a loop's ``from`` names. Raises Problem."""
     try:
-        return model_names.generation(tables, config["from"], key.partition(SEPARATOR)[0])
+        return model_names.generation(tables, config["from"], RunKey.of(key).variant)
     except model_names.UnknownModel as error:
         raise Problem("not_found", f"/from {error}") from None
 
@@ -59,7 +59,7 @@ async def commit_fork(call: Call, op: Fork) -> None:
     """Fork, with the games of the generation's window also if they are sealed. Raises what ``commit`` raises."""
     tables = call.node.replica.machine.tables
     found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
-    copies_games = not op.games_from and _variant(op.key) == _variant(op.parent)
+    copies_games = not op.games_from and RunKey.of(op.key).variant == RunKey.of(op.parent).variant
     if found is not None and copies_games:
         span = span_of(found)
         if span is None:
@@ -85,11 +85,11 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
         return [f"{key} had games_from before; it keeps those games, and now plays its own"] if has_taken_over else []
     parent, found = newest_loop(tables, forked_from[0]), []
     if parent is not None and not config.get("keep_settings"):
-        fixed = game_catalog.of_config(tables, {"board_type": game_name(_variant(key))}).fixed_params
+        fixed = game_catalog.of_config(tables, {"board_type": RunKey.of(key).board_type}).fixed_params
         if names := sorted((settings_of(parent).params or {}).keys() - params_of(config).keys() - fixed):
             unless = "unless you give them, or keep_settings=true"
             found.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
-    if _variant(key) != _variant(forked_from[0]):
+    if RunKey.of(key).variant != RunKey.of(forked_from[0]).variant:
         if own is not None and (games := unlisted(tables, own).games):
             found.append(
                 f"the fork gets no games of {forked_from[0]}, but its totals go on from their {games:,}, "
@@ -99,7 +99,3 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals.items:
         found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
     return found
-
-
-def _variant(key: str) -> str:
-    return key.partition(SEPARATOR)[0]

@@ -13,12 +13,12 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
 from ringraft.games.loop_settings import SETTINGS, fields_where, with_defaults
 from ringraft.games.loop_traits import GameDefault, Warn
+from ringraft.run_key import RunKey
 from ringraft.state.records import GenerationRecord, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import share_boards
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.change import differences
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller.recovery import as_it_trained
@@ -59,7 +59,7 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
         trained = body.get("from", key)
         raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {trained} is on record; leave it out")
     kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
-    if earlier.class_key != key.partition(SEPARATOR)[0] and share_boards(tables, key, earlier.key):
+    if earlier.class_key != RunKey.of(key).variant and share_boards(tables, key, earlier.key):
         kept.pop("games_from", None)  # Games do not pass between variants.
     return filled_with(tables, kept, body)
 

@@ -9,10 +9,9 @@ from ringraft.auth.problems import Problem
 from ringraft.base.outcomes import first_few
 from ringraft.base.run_name import group_hint
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
+from ringraft.run_key import RunKey
 from ringraft.state.records import DatasetRecord
 from ringraft.state.training import datasets
-from ringraft.state.training.boards import game_name
-from ringraft.state.training.datasets import SEPARATOR
 
 NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
 _is_id = Checker(ID).accepts
@@ -21,20 +20,20 @@ _is_id = Checker(ID).accepts
 def key_of(call: Call) -> str:
     """The key of the dataset that the path names. A game's name stands for its default variant. Raises Problem."""
     tables, given = call.node.replica.machine.tables, call.params["dataset"]
-    name, separator, experiment = given.partition(SEPARATOR)
-    if separator and not _is_id(experiment):
+    name, experiment = RunKey.split(given)
+    if RunKey.has_name(given) and not _is_id(experiment):
         rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
         raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of a run: {rule}")
     if given in tables.datasets:
         return given
     key = variants.resolved(tables, given)
-    variant = key.partition(SEPARATOR)[0]
-    game = game_name(name) if variants.is_variant(tables, name) else name
+    variant = RunKey.of(key).variant
+    game = RunKey.of(name).board_type if variants.is_variant(tables, name) else name
     if key not in tables.datasets and variant not in tables.configs:
         found = variants.find_game(tables, game)
         if found is None:
             raise Problem("not_found", game_catalog.why_unknown(tables, game))
-        if found.players and int(variant.rpartition("_")[2][:-1]) not in found.players:
+        if found.players and RunKey.of(key).players not in found.players:
             raise Problem(
                 "not_found", f"{game} is for {' or '.join(map(str, found.players))} players, unlike {variant}"
             )
@@ -46,9 +45,9 @@ def dataset_of(call: Call) -> DatasetRecord:
     tables, key = call.node.replica.machine.tables, key_of(call)
     if tables.voters and tables.version < datasets.DATASETS_SINCE:
         raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     if experiment and key not in tables.datasets:
-        known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
+        known = sorted(run.name for run in map(RunKey.of, tables.datasets) if run.variant == variant and run.name)
         hint = f"its named runs are {first_few(known, NAMES_SHOWN)}" if known else "leave the name out"
         ending = group_hint(key, tables.datasets) or f": {hint}"
         raise Problem("not_found", f"{variant} has no games under the name {experiment}{ending}")

@@ -30,13 +30,14 @@ from ringraft.responses.training import (
     StatesInUse,
     TrainerState,
 )
+from ringraft.run_key import RunKey
 from ringraft.state.commands import DeleteDataset, ImportGames
 from ringraft.state.model import Command, NewItem, WindowSize
 from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR
+from ringraft.state.training.datasets import COUNT_MAX
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
@@ -88,7 +89,7 @@ IMPORT = Object(
 
 
 def _row(tables: Tables, dataset: DatasetRecord) -> DatasetRow:
-    variant, _, experiment = dataset.key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(dataset.key)
     return {
         "dataset": dataset.key,
         "config": variant,
@@ -150,9 +151,9 @@ async def show(call: Call) -> Dataset:
 async def states(call: Call) -> StatesInUse:
     """Return the files of the present and the kept states. A fork shares them, so all runs of its game count."""
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)
-    variant, files = dataset.key.partition(SEPARATOR)[0], set[bytes]()
+    variant, files = RunKey.of(dataset.key).variant, set[bytes]()
     for key in (
-        one for one in tables.datasets if one.partition(SEPARATOR)[0] == variant or share_boards(tables, one, variant)
+        one for one in tables.datasets if RunKey.of(one).variant == variant or share_boards(tables, one, variant)
     ):
         files.update(tables.datasets[key].state)
         files.update(*(tables.generations[key, number].state for number in generations.kept(tables, key)))
@@ -247,7 +248,7 @@ def _without_opponent(origin: Origin) -> tuple[str, str, bytes, int | None, int 
 
 
 def _import_op(key: str, body: Body) -> ImportGames:
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     window, state = body.get("window"), body.get("state") or {}
     played = tuple(
         (

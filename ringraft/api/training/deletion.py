@@ -16,7 +16,7 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
-from ringraft.base.run_name import RunName, group_hint
+from ringraft.base.run_name import group_hint
 from ringraft.base.schema import ID, Array, Boolean, Checker, Field, Object
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
@@ -25,14 +25,15 @@ from ringraft.duties.file_replication import COLLECT_EVERY_S
 from ringraft.duties.run_files import PINS, Ownership, Space, code_of, entry_context
 from ringraft.games.arguments import TRAINING
 from ringraft.responses.deletion import DeletedRun, Kept, RunsDeleted
+from ringraft.run_key import RunKey
 from ringraft.state.commands import AdvanceDeletion, DeleteRuns
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import Command, Rejected
 from ringraft.state.payloads import SHA256_BYTES, unpacked_map
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions, generations
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_name, registered_name
-from ringraft.state.training.datasets import SEPARATOR, source_of
+from ringraft.state.training.boards import registered_name
+from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.state.training.decide.deletion import LISTS_MAX, unfinished_items, why_not
 from ringraft.state.training.loops import live_steps
@@ -121,7 +122,7 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
     keys: set[str] = set()
     already_deleted = []
     for given in call.body["runs"]:
-        named = _keys_named(tables, RunName.parse(given).run, all_variants=bool(call.body.get("all_variants")))
+        named = _keys_named(tables, RunKey.parse(given).run, all_variants=bool(call.body.get("all_variants")))
         if named & living:
             keys |= named & living
         elif any(key in tables.deleted_runs or deletions.is_being_deleted(tables, key) for key in named):
@@ -137,20 +138,20 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
 def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
     """Return the keys that a name can stand for. A run may have outlived its game or its board."""
     known = deletions.all_runs(tables) | tables.deleted_runs.keys()
-    game, separator, name = given.partition(SEPARATOR)
+    game, name = RunKey.split(given)
     if given in known:
         key = given
     elif variants.is_variant(tables, game):
-        key = game_catalog.variant_with_board(tables, game) + separator + name
+        key = RunKey.join(game_catalog.variant_with_board(tables, game), name)
     else:
-        key = game_catalog.with_players(tables, {"board_type": game})[1] + separator + name
+        key = RunKey.join(game_catalog.with_players(tables, {"board_type": game})[1], name)
     if not all_variants:
         return {key}
-    board_type = game_name(game) if variants.is_variant(tables, game) else game
-    namesakes = (other for other in known if other.partition(SEPARATOR)[2] == name)
+    board_type = RunKey.of(game).board_type if variants.is_variant(tables, game) else game
+    namesakes = (other for other in known if RunKey.of(other).name == name)
     own = {other for other in namesakes if deletions.is_of_game(tables, other, board_type)}
     if board_type != game:
-        own = {other for other in own if deletions.variant_of(other).endswith(game.removeprefix(board_type))}
+        own = {other for other in own if RunKey.of(other).players == RunKey(game).players}
     return own or {key}
 
 
@@ -161,14 +162,14 @@ def _is_of_same_game(tables: Tables, key: str, other: str) -> bool:
 def _resolve_game(call: Call, archived: dict[str, int]) -> tuple[DeleteRuns, list[str]]:
     """``archived`` is the result of ``last_activity``, which alone knows the variants that have only results."""
     tables, game = call.node.replica.machine.tables, call.body["game"]
-    own_name = game.partition(BOARD_SEPARATOR)[0]
+    own_name = RunKey.split_board(game)[0]
     if game not in tables.games and own_name in tables.games:
         fix = f"give {own_name} for all boards, or delete the board's runs with ringraft delete"
         raise Problem("not_found", f"{game} is a board and no game; {fix}")
     keys = deletions.keys_of_game(tables, game)
     for key, at_ms in archived.items():
         if deletions.is_of_game(tables, key, game) and at_ms > deletions.game_deleted_wall_ms(tables, key):
-            keys |= {key, deletions.variant_of(key)}
+            keys |= {key, RunKey.of(key).variant}
     is_under_way = any(other.game == game and not other.is_done for other in tables.deletions.values())
     if not is_under_way and (keys or game in tables.games):
         return DeleteRuns(tuple(sorted(keys)), game, by=call.principal.name), []
@@ -190,7 +191,7 @@ def _check(tables: Tables, op: DeleteRuns) -> None:
             run = min(followed)
             fix = f"run 'ringraft loop set {name} league=...' without it first; a model such as {run}@N would stay"
             raise Problem("conflict", f"the league of {loop.key} follows the best model of {run}: {fix}")
-    for variant in sorted(set(map(deletions.variant_of, op.keys))):
+    for variant in sorted({RunKey.of(key).variant for key in op.keys}):
         for step in live_steps(tables, variant):
             if playing := set(runs_in_match(variant, unpacked_map(step.spec.new.config))).intersection(op.keys):
                 match_id = step.spec.new.group
@@ -274,8 +275,8 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
 
 
 def _namesakes(tables: Tables, key: str, living: set[str]) -> list[str]:
-    name = key.partition(SEPARATOR)[2]
-    return [other for other in living if other.partition(SEPARATOR)[2] == name and _is_of_same_game(tables, other, key)]
+    name = RunKey.of(key).name
+    return [other for other in living if RunKey.of(other).name == name and _is_of_same_game(tables, other, key)]
 
 
 def _run_view(tables: Tables, key: str) -> DeletedRun:

@@ -30,11 +30,11 @@ from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
 from ringraft.responses.parts import Items, Json, Page
 from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorkers, RatedResult, Rating, ResultRecorded
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Add, Record
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
-from ringraft.state.training.deletions import game_deleted_wall_ms, variant_of
+from ringraft.state.training.deletions import game_deleted_wall_ms
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
 from ringraft.training.history.deleted import deletion_times
@@ -133,7 +133,7 @@ def _selected(call: Call) -> tuple[str | None, str]:
         key = variants.resolved(tables, call.query["config"])
     except Problem as problem:
         raise problem_from_faults([Fault("?config", problem.detail)]) from None
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     if experiment and not variants.is_used(tables, key):
         ending = variants.missing_run_hint(tables, key) or "; see `ringraft model list`"
         raise problem_from_faults([Fault("?config", f"there is no run {key}{ending}")])
@@ -143,7 +143,7 @@ def _selected(call: Call) -> tuple[str | None, str]:
 async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Rating]) -> list[Rating]:
     """Add each model's name, experiment and generation: the selected experiment, or else where it was trained."""
     if experiment:
-        keys = {row["model"]: joined(variant, experiment) for row in rows if row["model"]}
+        keys = {row["model"]: RunKey.join(variant, experiment) for row in rows if row["model"]}
     else:
         tables = call.node.replica.machine.tables
         deleted = deletion_times(tables, variant)
@@ -159,7 +159,7 @@ async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Ra
     for row in rows:
         row["name"] = names.get(row["agent"])
         key = keys.get(row["model"] or "", "")
-        row["experiment"] = key.partition(SEPARATOR)[2] or None
+        row["experiment"] = RunKey.of(key).name or None
         row["generation"] = numbers.get(key, {}).get(row["model"] or "")
     return rows
 
@@ -179,7 +179,7 @@ def _label(row: Rating) -> str:
     """Return a name by which commands accept the agent."""
     if row["generation"] is None:
         return row["name"] or row["agent"]
-    return f"{joined(row['config'], row['experiment'] or '')}@{row['generation']}"
+    return f"{RunKey.join(row['config'], row['experiment'] or '')}@{row['generation']}"
 
 
 async def leaderboard(call: Call) -> Leaderboard:
@@ -206,7 +206,7 @@ async def leaderboard(call: Call) -> Leaderboard:
                 hidden = await results.hidden_models(call.node.replica.machine.tables, each)
                 found = list(enumerate((row for row in ratings.rows if model_of(row.model)[0] not in hidden), 1))
                 if experiment:
-                    own = {None, *(await line_of(call, joined(each, experiment))).generations}
+                    own = {None, *(await line_of(call, RunKey.join(each, experiment))).generations}
                     found = [(rank, one) for rank, one in found if model_of(one.model)[0] in own]
                 ranked = [rating_view(rank, one, ratings.first_seen) for rank, one in found[first:last]]
                 rows += await _with_origins(call, each, experiment, ranked)
@@ -234,7 +234,7 @@ async def history(call: Call) -> Page[RatedResult]:
     """Return a page of the result log, newest first."""
     query, (config, experiment) = call.query, _selected(call)
     await call.node.replica.wait_archived()
-    models = (await line_of(call, joined(config, experiment))).generations if config and experiment else None
+    models = (await line_of(call, RunKey.join(config, experiment))).generations if config and experiment else None
     limit, is_wanted = query.get("limit", PAGE_DEFAULT), await _listed_results(call, config, models)
     try:
         found, cursor = await results_of(call).history(config, query.get("cursor"), limit, is_wanted)
@@ -259,7 +259,7 @@ async def _listed_results(
 ) -> Callable[[GameResult], bool] | None:
     """Return the test for the results to list: those of a run's models, and none of deleted runs alone."""
     tables = call.node.replica.machine.tables
-    with_deletions = {variant for variant in map(variant_of, tables.deleted_runs) if config in (None, variant)}
+    with_deletions = {run.variant for run in map(RunKey.of, tables.deleted_runs) if config in (None, run.variant)}
     hidden = {variant: await results_of(call).hidden_models(tables, variant) for variant in with_deletions}
 
     def is_wanted(result: GameResult) -> bool:

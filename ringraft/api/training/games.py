@@ -28,6 +28,7 @@ from ringraft.games.work_types import STAGE_NAMES
 from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
+from ringraft.run_key import RunKey
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
@@ -36,8 +37,8 @@ from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import declaration
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_named, registered_name
-from ringraft.state.training.datasets import SEPARATOR, has_games
+from ringraft.state.training.boards import game_named, registered_name
+from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
 from ringraft.state.training.games import loops_of, versions_of, with_game
 from ringraft.state.view import rfc3339
@@ -189,8 +190,8 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
 
 def _variants(name: str, boards: Iterable[str], players: tuple[int, ...]) -> list[str]:
     """The variants of a registered game, the default first."""
-    board_types = [f"{name}{BOARD_SEPARATOR}{board}" for board in boards] or [name]
-    return [f"{board_type}_{count}p" for board_type in board_types for count in players]
+    board_types = [RunKey.join_board(name, board) for board in boards] or [name]
+    return [RunKey.join_players(board_type, count) for board_type in board_types for count in players]
 
 
 def _ordered(value: Any) -> Any:
@@ -237,7 +238,7 @@ def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
         )
     if current is None:
         return warnings
-    used = {key.partition(SEPARATOR)[0] for key in (*tables.configs, *tables.lineages, *tables.datasets)}
+    used = {RunKey.of(key).variant for key in (*tables.configs, *tables.lineages, *tables.datasets)}
     for board in (game.on_board(name) for name in game.boards if name in current.boards):
         before = catalog.registered(current, board.board_type)
         names = sorted((before.fixed_params | game.board_params) & before.params.keys() & board.params.keys())

@@ -16,11 +16,11 @@ from ringraft.base.schema import NAME, Field, Integer
 from ringraft.games.arguments import GENERATION
 from ringraft.responses.generations import DetailedGenerations, GenerationDetails, GenerationsCompared, RatedGeneration
 from ringraft.responses.ratings import Words
+from ringraft.run_key import RunKey
 from ringraft.state.records import GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import registered_name
-from ringraft.state.training.datasets import SEPARATOR
-from ringraft.state.training.deletions import deleted_wall_ms, variant_of
+from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.state.training.games import versions_of
 from ringraft.state.view import rfc3339
 from ringraft.training.history.changes import changes_view, original, settings_at
@@ -79,7 +79,7 @@ async def list_details(call: Call) -> DetailedGenerations:
 
 
 def _bundle_of(tables: Tables, generation: GenerationRecord) -> str | None:
-    versions = versions_of(tables, registered_name(tables, variant_of(generation.key)))
+    versions = versions_of(tables, registered_name(tables, RunKey.of(generation.key).variant))
     return next((game.bundle.hex() for game in versions if game.version == generation.game_version), None)
 
 
@@ -90,14 +90,14 @@ def _loop_seed_of(tables: Tables, generation: GenerationRecord) -> int | None:
 
 async def compare(call: Call) -> GenerationsCompared:
     tables = call.node.replica.machine.tables
-    given = variants.model_key(tables, call.query["config"]).partition(SEPARATOR)[0] if "config" in call.query else ""
+    given = RunKey.of(variants.model_key(tables, call.query["config"])).variant if "config" in call.query else ""
     try:
         first_key, first_number, first_model = model_names.generation(tables, call.query["first"], given)
         second_key, second_number, second_model = model_names.generation(tables, call.query["second"], given)
     except model_names.UnknownModel as error:
         raise Problem("not_found", str(error)) from None
-    variant = first_key.partition(SEPARATOR)[0]
-    if second_key.partition(SEPARATOR)[0] != variant:
+    variant = RunKey.of(first_key).variant
+    if RunKey.of(second_key).variant != variant:
         raise Problem("conflict", f"{first_key} and {second_key} have no common scale: name two models of one game")
     first_line, second_line = await lines_of(call.node, variant, [first_key, second_key])
     first = first_line.rated.get(first_model)

@@ -10,11 +10,12 @@ from typing import Final, NamedTuple
 from ringraft.api.training import exclusions
 from ringraft.base.timeslice import yield_to_others
 from ringraft.responses.admin import ModelsOfNode
+from ringraft.run_key import RunKey
 from ringraft.state.model import Rejected
 from ringraft.state.records import GenerationRecord, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, fixed_window, games_of
+from ringraft.state.training.datasets import fixed_window, games_of
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.volumes import concerning, volumes_of
 
@@ -89,10 +90,11 @@ def _row(tables: Tables, key: str, own: Selection, affected: Mapping[int, Genera
         if number < numbers[0] and not generations.is_abandoned(tables, key, number)
     )
     to = next((one for one in earlier if not isinstance(generations.to_go_on_from(tables, key, one), Rejected)), None)
+    run = " --name ".join(filter(None, RunKey.split(key)))
     return {
         "dataset": key,
         "generations": numbers,
         "trained_on_it": [number for number in numbers if _has_trained(own, affected[number])],
         "rollback_to": to,
-        "rollback": None if to is None else f"ringraft model rollback {key.replace(SEPARATOR, ' --name ')} --to {to}",
+        "rollback": None if to is None else f"ringraft model rollback {run} --to {to}",
     }

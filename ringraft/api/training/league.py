@@ -13,9 +13,9 @@ from ringraft.base.schema import Array, Checker, Fault, Field, String, shown
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import MEMBER, NAMED_MEMBERS_MAX, LoopSettings
 from ringraft.games.manifest import NO_OPPONENT
+from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.agent_name import names_of
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.training import catalog
@@ -56,7 +56,7 @@ def checked(
 
 def _member(tables: Tables, game: Description, key: str, name: str) -> str:
     """Raises UnknownModel."""
-    variant = key.partition(SEPARATOR)[0]
+    variant = RunKey.of(key).variant
     if name in game.agents:
         return name
     if (model := sha256_of(name)) is not None:
@@ -77,7 +77,7 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
     if followed is not None:
         _check_variant(name, followed, variant)
         return followed
-    if game.source == catalog.EXECUTOR and SEPARATOR not in name and _is_well_formed(name):
+    if game.source == catalog.EXECUTOR and not RunKey.has_name(name) and _is_well_formed(name):
         return name  # A worker's own executor may have agents of any name.
     hint = catalog.hint(name, [*game.agents, *named], f"give one of {', '.join(game.agents)}, {FORMS}")
     ending = model_names.seeds_hint(tables, name, variant) or f"; {hint}"
@@ -85,7 +85,7 @@ def _member(tables: Tables, game: Description, key: str, name: str) -> str:
 
 
 def _check_variant(name: str, run: str, variant: str) -> None:
-    if (other := run.partition(SEPARATOR)[0]) != variant:
+    if (other := RunKey.of(run).variant) != variant:
         raise UnknownModel(f"{shown(name)} plays {other}, and this loop {variant}; name a run of {variant}")
 
 

@@ -7,13 +7,13 @@ from typing import Final
 from ringraft.api.games import game_catalog, variants
 from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
 from ringraft.auth.problems import Problem
-from ringraft.base.run_name import UNNAMED, RunName, seed_number, without_seed
+from ringraft.base.run_name import seed_number, without_seed
 from ringraft.base.schema import Field, String
+from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import board_of, game_name, registered_name
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.boards import board_of, registered_name
 from ringraft.training.history.loops import settings_of
 
 _WORD: Final = "[A-Za-z0-9][A-Za-z0-9._-]*"
@@ -36,10 +36,10 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
     if word in tables.loops:
         return word
     records = sorted(tables.loops.values(), key=lambda loop: (loop.created_wall_ms, loop.loop_id))
-    run = RunName.parse(given)
+    run = RunKey.parse(given)
     of_game = _of_game(tables, records, run)
     loops = _of_run(tables, of_game, run)
-    has_own_run = bool(loops) or SEPARATOR in given or _has_unnamed_run(tables, run)
+    has_own_run = bool(loops) or RunKey.has_name(given) or _has_unnamed_run(tables, run)
     if not has_own_run:
         loops = _current([loop for loop in records if loop.experiment.lower() == word])
     digits = word.removeprefix(LOOP_PREFIX)
@@ -61,7 +61,7 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
     return word
 
 
-def _seeds_of(of_game: list[LoopRecord], run: RunName) -> list[str]:
+def _seeds_of(of_game: list[LoopRecord], run: RunKey) -> list[str]:
     """Return the runs that ``loop start --seeds`` has made from this one's name."""
     seeds = (loop for loop in of_game if seed_number(loop.experiment))
     return sorted({loop.key for loop in seeds if without_seed(loop.experiment) == (run.name or UNNAMED)})
@@ -75,25 +75,27 @@ def unfinished_runs(tables: Tables, record: LoopRecord) -> list[str]:
 
 
 def _game_of(tables: Tables, record: LoopRecord) -> str:
-    return registered_name(tables, record.key) if board_of(tables, record.key) else game_name(record.class_key)
+    return (
+        registered_name(tables, record.key) if board_of(tables, record.key) else RunKey.of(record.class_key).board_type
+    )
 
 
-def _of_game(tables: Tables, records: list[LoopRecord], run: RunName) -> list[LoopRecord]:
-    game = game_catalog.variant_with_board(tables, run.game).lower()
+def _of_game(tables: Tables, records: list[LoopRecord], run: RunKey) -> list[LoopRecord]:
+    game = game_catalog.variant_with_board(tables, run.variant).lower()
     return [loop for loop in records if game in _game_names(tables, loop)]
 
 
-def _of_run(tables: Tables, of_game: list[LoopRecord], run: RunName) -> list[LoopRecord]:
+def _of_run(tables: Tables, of_game: list[LoopRecord], run: RunKey) -> list[LoopRecord]:
     """The current loops of the runs that have this name, on the game's default variant if that has any."""
-    named = [loop for loop in of_game if loop.experiment == (run.name or "")]
-    _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
+    named = [loop for loop in of_game if loop.experiment == run.name]
+    _, default_variant = game_catalog.with_players(tables, {"board_type": run.variant})
     return _current([loop for loop in named if loop.class_key == default_variant] or named)
 
 
-def _has_unnamed_run(tables: Tables, run: RunName) -> bool:
+def _has_unnamed_run(tables: Tables, run: RunKey) -> bool:
     """Whether the game has games or models without a run's name. They outlast the record of their loop."""
-    _, default_variant = game_catalog.with_players(tables, {"board_type": run.game})
-    keys = (default_variant, game_catalog.variant_with_board(tables, run.game))
+    _, default_variant = game_catalog.with_players(tables, {"board_type": run.variant})
+    keys = (default_variant, game_catalog.variant_with_board(tables, run.variant))
     return any(variants.is_used(tables, key) for key in keys)
 
 

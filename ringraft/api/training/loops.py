@@ -42,6 +42,7 @@ from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.model import Command, Origin, Purpose
@@ -49,8 +50,6 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, PAUSED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_name
-from ringraft.state.training.datasets import joined
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.exclusions import rules_of
@@ -123,7 +122,7 @@ class Loops(plans.Plans):
         _check_version(tables, call.body)
         if game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
             raise _needs_upgrade(tables, "a loop without self-play", TRAINER_PLAYS_SINCE)
-        key = joined(game.variant({**game.plan_fields, **body}), body.get("name", ""))
+        key = RunKey.join(game.variant({**game.plan_fields, **body}), body.get("name", ""))
         keeps_settings = body.pop(continuation.KEEP, False)
         if example := body.pop(added_seeds.SAME_AS, None):
             body = added_seeds.with_settings(tables, key, example, body)
@@ -377,7 +376,7 @@ async def _follow_version(call: Call, loop_id: str) -> None:
     if record is None or record.state not in (PAUSED, FAILED):
         return
     # The game is looked up without the loop's board, which this version may lack.
-    game = tables.games.get(game_name(record.class_key).partition(BOARD_SEPARATOR)[0])
+    game = tables.games.get(RunKey.of(record.class_key).game)
     if game is not None and (obstacle := versions.obstacle_of(tables, record, game)):
         raise Problem("conflict", f"{obstacle}; ringraft game versions {game.name} lists those that can be restored")
     if (change := versions.follow(tables, record)) is not None:
@@ -416,15 +415,15 @@ def _with_league(tables: Tables, board_type: str, key: str, settings: Body, requ
 
 def _refuse_board_as_name(request: Body, game: Description) -> None:
     """``discs:square8`` would be a run on the first board, whatever its name says. Raises Problem."""
-    own_name, _, board = game.name.partition(BOARD_SEPARATOR)
+    own_name, board = RunKey.split_board(game.name)
     name = request.get("name")
-    if board and name in game.boards and BOARD_SEPARATOR not in request["board_type"]:
-        message = f"is {name}, which is a board; write {own_name}{BOARD_SEPARATOR}{name} to play on it"
+    if board and name in game.boards and not RunKey(request["board_type"]).board:
+        message = f"is {name}, which is a board; write {RunKey.join_board(own_name, name)} to play on it"
         raise problem_from_faults([Fault("/name", message)])
 
 
 def _key_of(config: Mapping[str, Any]) -> str:
-    return joined(Game.of(config).description.variant(config), config.get("name", ""))
+    return RunKey.join(Game.of(config).description.variant(config), config.get("name", ""))
 
 
 def routes() -> list[Route]:

@@ -20,6 +20,7 @@ from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, Objec
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import PlanStarted
+from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
@@ -83,7 +84,7 @@ class Matches(plans.Plans):
         game = game_of_variant(tables, variant)
         item_games = GAMES_PER_ITEM if game is None else game.declaration.item_games.get("match", GAMES_PER_ITEM)
         return {
-            "board_type": known.get("board_type", variant.rpartition("_")[0]),
+            "board_type": known.get("board_type", RunKey.of(variant).board_type),
             "num_players": players,
             **({"params": found} if (found := params if configs[0] else second) else {}),
             **{name: known[name] for name in NEEDS if name in known},

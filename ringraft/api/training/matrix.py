@@ -13,8 +13,8 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import NAME, Fault, Field, Integer
 from ringraft.responses.matrix import Matrix
+from ringraft.run_key import RunKey
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.history.matrix import AGENTS_MAX, matrix_of
 
 SIZE_DEFAULT: Final = 10
@@ -32,7 +32,7 @@ async def get_matrix(call: Call) -> Matrix:
     line = await line_of(call, key)
     size = call.query.get("size", SIZE_DEFAULT)
     tables = call.node.replica.machine.tables
-    run_of = partial(generations.first_owner, tables, generations.runs_of(tables, key.partition(SEPARATOR)[0]))
+    run_of = partial(generations.first_owner, tables, generations.runs_of(tables, RunKey.of(key).variant))
     return await asyncio.to_thread(matrix_of, key, line, range(first, last + 1), size, run_of)
 
 

@@ -14,12 +14,13 @@ from ringraft.base.schema import NAME, Boolean, Checker, Fault, Field, Nullable,
 from ringraft.games.arguments import CONTENT, NAMED_MODEL
 from ringraft.responses.parts import Items
 from ringraft.responses.training import EarlierModel, Models, Promoted
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.times import known_time
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, default_size, games_of, newest_files
+from ringraft.state.training.datasets import default_size, games_of, newest_files
 from ringraft.state.view import rfc3339
 from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.history.generations import branches_view
@@ -48,7 +49,7 @@ PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 async def promote(call: Call) -> Promoted:
     """Promote a model without an evaluation."""
     given = call.body["config"]
-    if not variants.is_variant(call.node.replica.machine.tables, given.partition(SEPARATOR)[0]):
+    if not variants.is_variant(call.node.replica.machine.tables, RunKey.of(given).variant):
         # The game may have been added a moment ago.
         await at_leader(call, Consistency.LINEARIZABLE)
     call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
@@ -82,8 +83,8 @@ def _keys(tables: Tables) -> set[str]:
 def _experiments(tables: Tables) -> dict[str, list[str]]:
     """The keys of each variant's experiments."""
     found: dict[str, list[str]] = {}
-    for key in sorted(key for key in _keys(tables) if SEPARATOR in key):
-        found.setdefault(key.partition(SEPARATOR)[0], []).append(key)
+    for key in sorted(key for key in _keys(tables) if RunKey.of(key).name):
+        found.setdefault(RunKey.of(key).variant, []).append(key)
     return found
 
 

@@ -9,9 +9,9 @@ from ringraft.api.training.progress import lines_of
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.problems import Problem
 from ringraft.base.outcomes import cost_text, match_lines, verdict_text
+from ringraft.run_key import RunKey
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.records import NoticeRecord
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.state.view import cost_view
 from ringraft.training.history.lines import verdict_of
@@ -30,7 +30,7 @@ async def outcome_of(node: ServedNode, notice: NoticeRecord) -> list[str]:
             if notice.topic == "loop_finished" and (loop := tables.loops.get(name)) is not None:
                 if (cost := cost_view(tables.loop_usage[name].cost))["dollars"] is not None:
                     lines.append(f"It cost {cost_text(cost)}.")
-                [line] = await lines_of(node, loop.key.partition(SEPARATOR)[0], [loop.key])
+                [line] = await lines_of(node, RunKey.of(loop.key).variant, [loop.key])
                 lines.insert(0, f"Getting stronger? {verdict_text(await asyncio.to_thread(verdict_of, line))}")
             elif notice.topic == "group_finished" and name.startswith(MATCH_PREFIX):
                 await node.replica.wait_archived()

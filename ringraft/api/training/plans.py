@@ -44,11 +44,11 @@ from ringraft.responses.training import (
     Tournament,
     TournamentRow,
 )
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Op
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
@@ -127,7 +127,9 @@ class Plans:
 
     def _key(self, config: Mapping[str, Any]) -> str:
         """The run that a plan is started for."""
-        return joined(Game.of(config, self._kind.default_game).description.variant(config), config.get("name") or "")
+        return RunKey.join(
+            Game.of(config, self._kind.default_game).description.variant(config), config.get("name") or ""
+        )
 
     async def _request(self, call: Call) -> Body:
         """The fields that the plan is started with. Raises Problem."""
@@ -146,10 +148,10 @@ class Plans:
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
         faults: list[Fault] = []
-        key = joined(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
+        key = RunKey.join(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
-        variant = key.partition(SEPARATOR)[0]
+        variant = RunKey.of(key).variant
         body = agent_names.resolved(tables, body, variant)
         faults += agent_names.malformed(body)
         body = model_names.resolved(tables, body, key, faults, is_open=is_open)

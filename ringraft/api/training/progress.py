@@ -17,8 +17,8 @@ from ringraft.games.arguments import GENERATION
 from ringraft.responses.parts import Items
 from ringraft.responses.ratings import ActiveConfig, Progress, RunSummaries
 from ringraft.responses.training import NamedModel
+from ringraft.run_key import RunKey
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.training.history import overview
 from ringraft.training.history.lines import MODELS_MAX, Line, read_lines, verdict_of
@@ -44,7 +44,7 @@ async def summarize_runs(call: Call) -> RunSummaries:
     keys = overview.active_runs(call.node.replica.machine.tables, times)
     keys_by_variant: dict[str, list[str]] = {}
     for key in sorted(keys[:RUNS_MAX]):
-        keys_by_variant.setdefault(key.partition(SEPARATOR)[0], []).append(key)
+        keys_by_variant.setdefault(RunKey.of(key).variant, []).append(key)
     judged = []
     for variant, own in keys_by_variant.items():
         for key, line in zip(own, await lines_of(call.node, variant, own), strict=True):
@@ -56,7 +56,7 @@ async def summarize_runs(call: Call) -> RunSummaries:
 
 
 async def line_of(call: Call, key: str) -> Line:
-    return (await lines_of(call.node, key.partition(SEPARATOR)[0], [key]))[0]
+    return (await lines_of(call.node, RunKey.of(key).variant, [key]))[0]
 
 
 async def lines_of(node: ServedNode, variant: str, keys: Sequence[str]) -> list[Line]:
@@ -96,7 +96,7 @@ async def progress(call: Call) -> Progress:
 
 async def generation(call: Call) -> NamedModel:
     tables = call.node.replica.machine.tables
-    variant = variants.model_key(tables, call.query["config"]).partition(SEPARATOR)[0] if "config" in call.query else ""
+    variant = RunKey.of(variants.model_key(tables, call.query["config"])).variant if "config" in call.query else ""
     try:
         key, number, model = model_names.generation(tables, call.query["name"], variant)
     except model_names.UnknownModel as error:

@@ -19,10 +19,10 @@ from ringraft.base.schema import NODE_ID, Boolean, Checker, Either, Fault, Field
 from ringraft.games.arguments import NAMED_AGENT
 from ringraft.responses import result_exclusions as shown
 from ringraft.responses.parts import Items
+from ringraft.run_key import RunKey
 from ringraft.state.commands import ExcludeResults, IncludeResults
 from ringraft.state.records import ResultExclusion, ResultSelection
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX, WHY_CHARS_MAX
 from ringraft.state.training.decide.result_exclusion import why_no_room
 from ringraft.state.training.result_exclusions import (
@@ -63,7 +63,7 @@ def _selection(tables: Tables, key: str, body: Body) -> ResultSelection:
     if not any(name in body for name in CONDITIONS):
         raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
     faults: list[Fault] = []
-    config = agent_names.resolved(tables, {"model": body.get("agent", "")}, key.partition(SEPARATOR)[0])
+    config = agent_names.resolved(tables, {"model": body.get("agent", "")}, RunKey.of(key).variant)
     agent = model_names.resolved(tables, config, key, faults)["model"]
     if faults:
         raise problem_from_faults([fault._replace(pointer="/agent") for fault in faults])
@@ -105,7 +105,7 @@ async def change(call: Call) -> shown.ResultsChanged:
     await at_leader(call)
     name, body, tables = call.request.path.rpartition("/")[2], call.body, call.node.replica.machine.tables
     key, is_excluding = variants.model_key(tables, body["config"]), name == "exclude"
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     if experiment and "item" not in body and "agent" not in body:
         fix = f"give its loop's id as item, or give {variant} to {name} the results of all its runs"
         raise Problem("conflict", f"{key} shares its results with the other runs of {variant}; {fix}")

@@ -18,10 +18,10 @@ from ringraft.base.run_name import players_of
 from ringraft.base.schema import Array, Boolean, Checker, Fault, Field, Integer, Map, Object, String, shown
 from ringraft.responses.parts import Json
 from ringraft.responses.players import ResultsImported
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Add, Record
 from ringraft.state.records import ResultSelection
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.match_counts import read_shared
 from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.training.ratings import imports
@@ -139,8 +139,8 @@ async def import_results(call: Call) -> ResultsImported:
         raise Problem("upgrading", "results can be imported once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     body, tables = call.body, call.node.replica.machine.tables
-    variant = variants.resolved(tables, body["config"]).partition(SEPARATOR)[0]
-    if not 2 <= players_of(variant) <= PLAYERS_MAX or not variant.endswith(f"_{players_of(variant)}p"):
+    variant = RunKey.of(variants.resolved(tables, body["config"])).variant
+    if not 2 <= (RunKey(variant).players or 0) <= PLAYERS_MAX:
         raise Problem("conflict", f"config is {variant}, but only games of 2 to {PLAYERS_MAX} players are rated")
     rows = _checked(tables, variant, body["results"])
     # A sender that is faster than the archive waits here.
@@ -175,7 +175,7 @@ async def _record(call: Call, import_id: str, config: Json) -> None:
     """The item's id derives from its content, so a repeated request adds no second one."""
     variant = config["config"]
     digest = hashlib.sha256(repr(config).encode()).hexdigest()[:12]
-    config = {**config, "board_type": variant.rpartition("_")[0], "num_players": players_of(variant)}
+    config = {**config, "board_type": RunKey.of(variant).board_type, "num_players": players_of(variant)}
     item = {"work_id": f"{import_id}.{digest}", "work_type": RECORDED, "config": dict(sorted(config.items()))}
     op = call.service.submission.verbs["add"].build(item, call.principal)
     assert isinstance(op, Add)

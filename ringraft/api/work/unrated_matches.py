@@ -9,9 +9,9 @@ from ringraft.api.games import match_conditions
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
+from ringraft.run_key import RunKey
 from ringraft.state.commands import ExcludeMatch
 from ringraft.state.model import Command
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.result_exclusions import RESULT_EXCLUSIONS_SINCE
 
 
@@ -21,7 +21,7 @@ async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], it
     A request that fails here is repeated with its idempotency key, and then gets here again.
     """
     tables = call.node.replica.machine.tables
-    variant, found = key.partition(SEPARATOR)[0], match_conditions.departure(tables, key, config)
+    variant, found = RunKey.of(key).variant, match_conditions.departure(tables, key, config)
     if found is None:
         return []
     if found.is_certain and tables.version >= RESULT_EXCLUSIONS_SINCE:

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.run_name import FORM, RUN_FORM, UNNAMED, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.request import Option
 from ringraft.client.training import Models
+from ringraft.run_key import FORM, RUN_FORM, UNNAMED, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -31,10 +31,10 @@ OLDER_OPTIONS = {
 """They give the whole run, its name and its generation."""
 
 
-def parse_run(text: str, *, takes_generation: bool = True, hint: str = "") -> RunName:
+def parse_run(text: str, *, takes_generation: bool = True, hint: str = "") -> RunKey:
     """``hint`` says where a generation belongs instead. Raises click.UsageError."""
     try:
-        run = RunName.parse(text)
+        run = RunKey.parse(text)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if run.generation is not None and not takes_generation:
@@ -72,7 +72,7 @@ def _merge(
     config: str | None = None,
     name: str | None = None,
     to: int | None = None,
-) -> RunName | None:
+) -> RunKey | None:
     """Return the run that the argument and the older options name together. Raises click.UsageError."""
     if text is None:
         text = config
@@ -83,8 +83,8 @@ def _merge(
             raise click.UsageError(f"--name {name} lacks its game; write GAME:{name}")
         return None
     run = parse_run(text, takes_generation=takes_generation)
-    if name not in (None, UNNAMED):
-        if run.name is not None:
+    if name is not None and name != UNNAMED:
+        if run.name:
             raise given_twice("run", text, f"--name {name}")
         run = replace(run, name=name)
     if to is not None:
@@ -114,14 +114,14 @@ def add_field(fields: dict[str, Any], key: str, value: str | None, run: object, 
     fields[key] = value
 
 
-async def config_of(client: Client, run: RunName) -> str:
+async def config_of(client: Client, run: RunKey) -> str:
     """Return the ``config`` for requests about a run. Raises ClientError if it lacks the generation that is named."""
     if not run.generation:
         return run.run
     return (await Models(client).named(str(run)))["config"]
 
 
-async def model_of(client: Client, run: RunName) -> str:
+async def model_of(client: Client, run: RunKey) -> str:
     """Return the model of a generation, or else the run's best one. Raises CommandFailed, ClientError."""
     if run.generation is not None:
         return (await Models(client).named(str(run)))["model"]

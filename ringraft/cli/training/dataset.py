@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import use_text
-from ringraft.base.run_name import RunName
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -32,6 +31,7 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import exclusions
 from ringraft.client.training import Datasets
+from ringraft.run_key import RunKey
 
 COUNT = click.IntRange(0, 1 << 40)
 RUN = run_argument(older=["name"])
@@ -57,7 +57,7 @@ Commands(Datasets, dataset).read(
 @RUN
 @cluster_command
 @watchable
-async def show(target: Target, run: RunName) -> None:
+async def show(target: Target, run: RunKey) -> None:
     """Show the games, rows, files and bytes, in all and in the window.
 
     \b
@@ -120,7 +120,7 @@ EXCLUSIONS = Rows(
 @options(exclusions.SELECTION)
 @click.option("--why", help="A note, which dataset show prints.")
 @cluster_command
-async def exclude(target: Target, run: RunName, **fields: Any) -> None:
+async def exclude(target: Target, run: RunKey, **fields: Any) -> None:
     """Keep games out of every training from now on.
 
     Older games fill their place, also when a failed training is resumed. Several options select the games that meet
@@ -138,7 +138,7 @@ async def exclude(target: Target, run: RunName, **fields: Any) -> None:
 @RUN
 @options(exclusions.SELECTION)
 @cluster_command
-async def include(target: Target, run: RunName, **fields: Any) -> None:
+async def include(target: Target, run: RunKey, **fields: Any) -> None:
     """Undo an exclusion, or a part of its generations.
 
     Games that another exclusion covers stay out, and the command names that one.
@@ -156,7 +156,7 @@ async def include(target: Target, run: RunName, **fields: Any) -> None:
 @click.option("--to", required=True, type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
               help="The directory to write into.")  # fmt: skip
 @cluster_command
-async def export(target: Target, run: RunName, to: Path) -> None:
+async def export(target: Target, run: RunKey, to: Path) -> None:
     """Download the games, game records, models and trainer's state.
 
     Run the command again to resume it, or to add what is new. "dataset import" reads the directory.
@@ -189,7 +189,7 @@ async def export(target: Target, run: RunName, to: Path) -> None:
 @click.option("--replace", is_flag=True, help="Let an export replace another best model or trainer's state.")
 @click.option("--any-game", is_flag=True, help="Accept an export of another game or variant.")
 @cluster_command
-async def import_(target: Target, run: RunName, replace: bool, any_game: bool, **given: Any) -> None:
+async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **given: Any) -> None:
     """Add games that were played elsewhere, to continue a run.
 
     A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
@@ -216,7 +216,7 @@ async def import_(target: Target, run: RunName, replace: bool, any_game: bool, *
 @RUN
 @YES
 @cluster_command
-async def delete(target: Target, run: RunName, yes: bool) -> None:
+async def delete(target: Target, run: RunKey, yes: bool) -> None:
     """Forget the games and the trainer's states.
 
     Their files then expire, and no rollback brings them back. The models and ratings stay.

@@ -25,6 +25,7 @@ from ringraft.client.training import Datasets, Models
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
+from ringraft.run_key import RunKey
 from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.league import OPPONENT_CHARS_MAX
@@ -194,7 +195,7 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
     # A later export into the same directory starts with the same items, so its import adds only the new ones.
     described = json.dumps([manifest.get("dataset"), manifest.get("born"), start])
     trained = [inside(name) for name in manifest["trained"]]
-    digest, variant = hashlib.sha256(described.encode()).hexdigest(), manifest.get("dataset", "").partition(":")[0]
+    digest, variant = hashlib.sha256(described.encode()).hexdigest(), RunKey.of(manifest.get("dataset", "")).variant
     return Source(digest, items, model, state, trained, manifest["window_size"], variant)
 
 
@@ -221,7 +222,7 @@ async def upload(
 
     begun = await send()
     offset, new = begun["offset"], source.items[begun["offset"] :]
-    if source.variant not in ("", variant := begun["dataset"].partition(":")[0]) and not any_game:
+    if source.variant not in ("", variant := RunKey.of(begun["dataset"]).variant) and not any_game:
         fix = f"import it into {source.variant}, or pass --any-game if its games and models fit {variant}"
         raise _usage(f"this is an export of {source.variant}, not of {variant}; {fix}")
     if source.window is not None and new and not offset:

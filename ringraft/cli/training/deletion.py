@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -22,6 +21,7 @@ from ringraft.cli.training.loop_selection import Selection
 from ringraft.cli.training.several_loops import LOOPS_READ
 from ringraft.client.plans import Loops
 from ringraft.client.training import Datasets, Games, Models
+from ringraft.run_key import RUN_FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -62,12 +62,12 @@ async def delete(
     await _confirm_and_delete(plan, partial(models.delete, names, all_variants=all_variants), dry_run=dry_run)
 
 
-async def _selected_runs(client: Client, selection: Selection, arguments: Sequence[RunName]) -> list[str]:
+async def _selected_runs(client: Client, selection: Selection, arguments: Sequence[RunKey]) -> list[str]:
     """Return the selected runs, which may have outlived their loops or games. Raises CommandFailed, UsageError."""
     keys = {loop.get("config") for loop in await Loops(client).all(LOOPS_READ, consistency="linearizable")}
     keys.update(row["dataset"] for row in await Datasets(client).all())
     keys.update(row["config"] for row in await Models(client).all())
-    runs = [RunName.parse(key) for key in keys if key]
+    runs = [RunKey.parse(key) for key in keys if key]
     names: set[str] = set()
     for argument in arguments:
         selected = [run for run in runs if selection.covers(argument, run)]

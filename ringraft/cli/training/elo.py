@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
@@ -12,7 +11,7 @@ from typing import Any
 import click
 
 from ringraft.base.outcomes import elo_text, even_text, score_text, short_answer
-from ringraft.base.run_name import RunName, group_hint, players_of
+from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
@@ -39,6 +38,7 @@ from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
 from ringraft.client.ratings import Ratings
+from ringraft.run_key import RunKey
 
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
@@ -76,15 +76,14 @@ def _note(row: Answer) -> str:
     return ",".join(note for note, applies in notes.items() if applies)
 
 
-def _other_variants(run: RunName | None, shown: str, known: Iterable[str]) -> str:
+def _other_variants(run: RunKey | None, shown: str, known: Iterable[str]) -> str:
     """The hint for a game or board that has more variants than the one that is ``shown``. Otherwise empty."""
     if run is None:
         return ""
-    name = "" if run.name is None else f":{run.name}"
-    form = re.compile(rf"{re.escape(run.game)}(\.[\w-]+)?_[0-9]+p{re.escape(name)}")
-    others = sorted(key for key in known if form.fullmatch(key) and key.partition(":")[0] != shown.partition(":")[0])
+    namesakes = (other for other in map(RunKey.of, known) if other.name == run.name and run.stands_for(other))
+    others = sorted(other.run for other in namesakes if other.variant != RunKey.of(shown).variant and not run.players)
     listed = ", ".join(others[:VARIANTS_SHOWN]) + (", …" if len(others) > VARIANTS_SHOWN else "")
-    return listed and f"{run.game} stands for its first variant only; to see another, give {listed}"
+    return listed and f"{run.variant} stands for its first variant only; to see another, give {listed}"
 
 
 def _even_wins(page: Answer) -> str:
@@ -93,7 +92,7 @@ def _even_wins(page: Answer) -> str:
     return "; ".join(filter(None, map(even_text, sorted(players))))
 
 
-async def _history(ratings: Ratings, run: RunName | None, limit: int) -> Answer:
+async def _history(ratings: Ratings, run: RunKey | None, limit: int) -> Answer:
     """The pages of a named run may be short."""
     config = None if run is None else run.run
     page = await ratings.history(config, limit=limit)
@@ -138,7 +137,7 @@ def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
 @LIMIT
 @cluster_command
 @watchable
-async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
+async def leaderboard(target: Target, run: RunKey | None, limit: int) -> None:
     """Rank the agents of each game variant, or of GAME, by Elo.
 
     The column ± is half the 95 % interval. In CSV, read ERROR and PINNED instead. A pinned agent has a fixed rating
@@ -171,7 +170,7 @@ async def leaderboard(target: Target, run: RunName | None, limit: int) -> None:
 @RUN
 @cluster_command
 @watchable
-async def progress(target: Target, run: RunName | None) -> None:
+async def progress(target: Target, run: RunKey | None) -> None:
     """Say whether a run's models are getting stronger.
 
     The default is the most recently active run.
@@ -198,7 +197,7 @@ async def progress(target: Target, run: RunName | None) -> None:
 @RUN
 @cluster_command
 @watchable
-async def milestones(target: Target, run: RunName | None) -> None:
+async def milestones(target: Target, run: RunKey | None) -> None:
     """List a run's scores against earlier models and agents.
 
     The default is the most recently active run.
@@ -229,13 +228,15 @@ async def milestones(target: Target, run: RunName | None) -> None:
     render({"config": found["config"], "items": found["milestones"]}, rows)
 
 
-async def _progress_of(target: Target, run: RunName | None) -> tuple[Answer, list[str]]:
+async def _progress_of(target: Target, run: RunKey | None) -> tuple[Answer, list[str]]:
     """Return a run's progress, and the names of all runs. Raises CommandFailed if it is none of them."""
     known = await trained_configs(target.client)
     found = await Ratings(target.client).progress(known[0] if run is None else run.run)
-    experiments = [key for key in known if key.startswith(f"{found['config']}:")]
+    experiments = [key for key in known if RunKey.of(key).variant == found["config"] != key]
     if found["config"] not in known:
-        namesakes = [key for key in known if run and key.startswith(run.game) and key.endswith(f":{run.name}")]
+        namesakes = [
+            key for key in known if run and run.name == RunKey.of(key).name and run.game == RunKey.of(key).game
+        ]
         others = ", ".join((namesakes or experiments or known)[:5])
         ending = group_hint(found["config"], known) or f"; try {others}"
         raise CommandFailed(ExitCode.ERROR, f"{run} has no models{ending}")
@@ -390,7 +391,7 @@ async def result(target: Target, board_type: str, agents: tuple[str, ...], point
 @click.argument("name", required=False)
 @click.option("--remove", is_flag=True, help="Remove the model's name.")
 @cluster_command
-async def name_model(target: Target, run: RunName, agent: str, name: str | None, remove: bool) -> None:
+async def name_model(target: Target, run: RunKey, agent: str, name: str | None, remove: bool) -> None:
     """Give a model a name.
 
     Ratings, results, tournaments and gauntlets then show the name, and accept it. AGENT is the model's SHA-256, its

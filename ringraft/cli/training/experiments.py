@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import elo_text, format_dollars, match_lines, mean_text
-from ringraft.base.run_name import FORM, RUNS_COMPARED_MAX, UNNAMED, RunName, seed_number
+from ringraft.base.run_name import RUNS_COMPARED_MAX, seed_number
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -34,6 +33,7 @@ from ringraft.cli.training.agents import BOUNDS, interval_columns, pairs_text, r
 from ringraft.cli.training.loops import HOW_TO_PRICE
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Datasets
+from ringraft.run_key import FORM, UNNAMED, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -52,32 +52,23 @@ async def trained_configs(client: Client) -> list[str]:
 async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[str]]:
     """Return the game of these runs, and their names as the API takes them. Raises UsageError, ClientError."""
     runs = [parse_run(word) for word in words]
-    games = dict.fromkeys(run.game for run in runs)
-    game_names = {_without_players(game).partition(".")[0] for game in games}
-    if len(game_names) > 1 and any(run.generation for run in runs):
+    games = dict.fromkeys(run.variant for run in runs)
+    if len({run.game for run in runs}) > 1 and any(run.generation for run in runs):
         raise click.UsageError(f"{' and '.join(games)} are not one game; play an agent with `ringraft gauntlet start`")
     if len(games) > 1 and len({(await Datasets(client).get(game))["config"] for game in games}) > 1:
         raise click.UsageError(f"{' and '.join(games)} are different games or variants; give runs of one")
     names = [run.name or UNNAMED for run in runs]
     if len({(run.name, run.generation) for run in runs}) < len(runs):
         raise click.UsageError(f"{' '.join(words)} names one run twice; give different runs")
-    return runs[0].game, names
+    return runs[0].variant, names
 
 
 def _are_runs(first: str, others: tuple[str, ...]) -> bool:
     """Whether each word is a run. In the older form, a game is followed by bare names."""
-    game = parse_run(first).game
-    if any(":" in word for word in others):
+    game = parse_run(first).without_players
+    if any(map(RunKey.has_name, others)):
         return True
-    return ":" in first and any(_without_players(word) == _without_players(game) for word in others)
-
-
-def _without_players(variant: str) -> str:
-    return re.sub(r"_[0-9]+p$", "", variant)
-
-
-def _run_of(variant: str, name: str) -> str:
-    return variant if name == UNNAMED else f"{variant}:{name}"
+    return RunKey.has_name(first) and any(RunKey(word).without_players == game for word in others)
 
 
 @click.command()
@@ -122,7 +113,7 @@ async def compare(
     names = list(others)
     if game is None:
         known = await trained_configs(target.client)
-        game = next((key for key in known if ":" in key), known[0])
+        game = next((key for key in known if RunKey.has_name(key)), known[0])
     elif _are_runs(game, others):
         game, names = await _names_of(target.client, (game, *others))
     comparison = await Ratings(target.client).compare(game, names, generation=generation)
@@ -132,7 +123,7 @@ async def compare(
     render(comparison, _print_curves if curves else _print_comparison)
 
 
-async def _compare_generations(client: Client, runs: list[RunName]) -> None:
+async def _compare_generations(client: Client, runs: list[RunKey]) -> None:
     """A game may come first, to say whose runs are meant."""
     config = runs.pop(0).run if runs[0].generation is None else None
     if len(runs) != 2 or any(run.generation is None for run in runs):
@@ -188,7 +179,7 @@ def _differing_cell(name: str, row: Body) -> object:
 
 
 def _others_line(comparison: Body) -> str:
-    runs = ", ".join(_run_of(comparison["config"], name) for name in comparison["others"])
+    runs = ", ".join(RunKey.join(comparison["config"], name) for name in comparison["others"])
     return f"Other runs, which are compared only if you name them: {runs}"
 
 
@@ -294,7 +285,7 @@ def _notes(found: Body) -> list[str]:
         lines += _match_lines(played)
     if is_on_models and verdict["state"] in ("unlinked", "different_params", "unclear"):
         names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
-        runs = " ".join(_run_of(found["config"], name) for name in names)
+        runs = " ".join(RunKey.join(found["config"], name) for name in names)
         lines.append(f"To play their best models: ringraft elo match {runs} --wait")
     if all(one["dollars"] is None for one in rows):
         lines.append(HOW_TO_PRICE)

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, echo, plural, render
 from ringraft.cli.support.reasons import warn
@@ -16,6 +15,7 @@ from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.agents import HASH_CHARS, rating_text
 from ringraft.client.training import Models
+from ringraft.run_key import RunKey
 
 CSV_FIELDS = (
     "generation",
@@ -110,7 +110,7 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
 @click.option("--keep-games", is_flag=True, help="Do not exclude the games that later models played.")
 @DRY_RUN
 @cluster_command
-async def rollback(target: Target, run: RunName, best: int | None, keep_games: bool, dry_run: bool) -> None:
+async def rollback(target: Target, run: RunKey, best: int | None, keep_games: bool, dry_run: bool) -> None:
     """Take a run back to an earlier generation.
 
     That generation becomes the best model, the trainer's state becomes what its training left, and the games of later

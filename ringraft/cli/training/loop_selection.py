@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.run_name import SEEDS_MAX, UNNAMED, RunName, seed_number, with_seed, without_seed
+from ringraft.base.run_name import SEEDS_MAX, seed_number, with_seed, without_seed
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import options
 from ringraft.client.training import Datasets, Games
+from ringraft.run_key import UNNAMED, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -41,10 +42,10 @@ class Selection:
     all_runs: bool = False
 
     @classmethod
-    def widest(cls, run: RunName) -> tuple[Selection, RunName]:
+    def widest(cls, run: RunKey) -> tuple[Selection, RunKey]:
         """Return the selection and the argument that cover a loop's run and all runs that can start with it."""
         is_seed = seed_number(run.name) is not None
-        return cls(all_variants=True, all_seeds=is_seed), RunName(_game_of(run.game), _stem(run.name))
+        return cls(all_variants=True, all_seeds=is_seed), RunKey(run.game, _stem(run.name))
 
     @property
     def is_several(self) -> bool:
@@ -54,53 +55,53 @@ class Selection:
     def takes_seeds(self) -> bool:
         return self.all_seeds or self.seeds > 0
 
-    def words(self, argument: RunName) -> str:
+    def words(self, argument: RunKey) -> str:
         """Return the selection as it is typed after a command."""
         options = {"--all-variants": self.all_variants, "--all-seeds": self.takes_seeds, "--all-runs": self.all_runs}
         return " ".join([argument.run, *(option for option, is_given in options.items() if is_given)])
 
-    def covers(self, argument: RunName, run: RunName) -> bool:
+    def covers(self, argument: RunKey, run: RunKey) -> bool:
         """Return whether it takes the loop of ``run``, which has a whole variant as its game. Raises UsageError."""
-        if self.all_runs and argument.name is not None:
-            raise click.UsageError(f"--all-runs takes a game, and {argument.run} is one run; write {argument.game}")
+        if self.all_runs and argument.name:
+            raise click.UsageError(f"--all-runs takes a game, and {argument.run} is one run; write {argument.variant}")
         is_named = self.all_runs or run.name == argument.name
         if self.takes_seeds:
             is_named = seed_number(run.name) is not None and _stem(run.name) == _stem(argument.name)
-        return is_named and _names_variant(argument.game, run.game)
+        return is_named and argument.stands_for(run)
 
-    def check_variants(self, argument: RunName, runs: Iterable[RunName]) -> None:
+    def check_variants(self, argument: RunKey, runs: Iterable[RunKey]) -> None:
         """Raise UsageError if the covered runs are of several variants, although only one was asked for."""
-        variants = sorted({run.game for run in runs})
+        variants = sorted({run.variant for run in runs})
         if len(variants) > 1 and not (self.all_variants or self.all_runs):
-            fix = f"write one, as in {RunName(variants[0], argument.name)}, or add --all-variants"
+            fix = f"write one, as in {RunKey(variants[0], argument.name)}, or add --all-variants"
             raise click.UsageError(f"{argument.run} has seeds in {', '.join(variants)}; {fix}")
 
     async def requests(
-        self, client: Client, body: Mapping[str, Any], earlier: Collection[RunName] = ()
-    ) -> dict[RunName, dict[str, Any]]:
+        self, client: Client, body: Mapping[str, Any], earlier: Collection[RunKey] = ()
+    ) -> dict[RunKey, dict[str, Any]]:
         """Return a copy of a start's request for each run that it covers. Raises CommandFailed, UsageError.
 
         ``earlier`` are the covered runs that have had a loop.
         """
-        name = body.get("name") or None
+        name = body.get("name") or ""
         if self.seeds and seed_number(name) is not None:
             raise click.UsageError(f"{name} is the name of one seed; with --seeds, leave out its ending")
         if self.all_variants:
             by_variant = await _requests_by_variant(client, body)
         elif self.all_seeds:
-            by_variant = {run.game: {**body, "board_type": run.game} for run in earlier}
+            by_variant = {run.variant: {**body, "board_type": run.variant} for run in earlier}
         else:
-            by_variant = {(await Datasets(client).get(argument_of(body).game))["config"]: dict(body)}
+            by_variant = {(await Datasets(client).get(argument_of(body).variant))["config"]: dict(body)}
         requests = {}
         for variant, request in by_variant.items():
             if not self.takes_seeds:
-                requests[RunName(variant, name)] = request
-            existing = sorted(seed_number(run.name) or 0 for run in earlier if run.game == variant)
+                requests[RunKey(variant, name)] = request
+            existing = sorted(seed_number(run.name) or 0 for run in earlier if run.variant == variant)
             for number in existing if self.all_seeds else range(1, self.seeds + 1):
                 own = _of_seed(request, number)
                 if self.seeds and existing:
                     own["same_as"] = with_seed(_stem(name), existing[0])
-                requests[RunName(variant, own["name"])] = own
+                requests[RunKey(variant, own["name"])] = own
         return requests
 
 
@@ -128,10 +129,10 @@ def selecting(*, starts: bool = False) -> Callable[[Callable[..., Any]], Callabl
     return decorate
 
 
-def _stem(name: str | None) -> str | None:
+def _stem(name: str | None) -> str:
     """Return a run's name without the ending of a seed."""
     stem = without_seed(name or UNNAMED)
-    return None if stem == UNNAMED else stem
+    return "" if stem == UNNAMED else stem
 
 
 def _of_seed(request: Mapping[str, Any], number: int) -> dict[str, Any]:
@@ -142,25 +143,12 @@ def _of_seed(request: Mapping[str, Any], number: int) -> dict[str, Any]:
     return own
 
 
-def argument_of(body: Mapping[str, Any]) -> RunName:
+def argument_of(body: Mapping[str, Any]) -> RunKey:
     """Return the argument with which another command selects the loops of a start's request."""
     game = str(body["board_type"])
     if "num_players" in body:
-        suffix = f"_{body['num_players']}p"
-        game = game.removesuffix(suffix) + suffix
-    return RunName(game, body.get("name") or None)
-
-
-def _game_of(variant: str) -> str:
-    """Return ``discs`` for ``discs.hex7_3p``."""
-    return variant.rpartition("_")[0].partition(".")[0]
-
-
-def _names_variant(given: str, variant: str) -> bool:
-    """Return whether ``given`` is the variant itself, its board, its game, or its game with its players."""
-    board_type, _, players = variant.rpartition("_")
-    game = _game_of(variant)
-    return given in (variant, board_type, game, f"{game}_{players}")
+        game = RunKey.join_players(RunKey(game).without_players, body["num_players"])
+    return RunKey(game, body.get("name") or "")
 
 
 async def _requests_by_variant(client: Client, body: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
@@ -170,11 +158,11 @@ async def _requests_by_variant(client: Client, body: Mapping[str, Any]) -> dict[
         raise CommandFailed(ExitCode.ERROR, "--all-variants needs release 0.6 on the voters; upgrade them")
     requests = {}
     for variant in game["variants"]:
-        board_type, _, suffix = variant.rpartition("_")
-        players = int(suffix.removesuffix("p"))
+        run = RunKey(variant)
+        board_type, players = run.board_type, run.players
         if not game["boards"]:
             board_type = game["name"]
-        is_named = given == game["name"] or _names_variant(given, variant)
+        is_named = given == game["name"] or RunKey(given).stands_for(run)
         if is_named and body.get("num_players", players) == players:
             requests[variant] = {**body, "board_type": board_type, "num_players": players}
     if not requests:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import activity_of, cost_text, even_note, outcome_of, record_text, use_text, verdict_text
-from ringraft.base.run_name import RUN_FORM, RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
@@ -43,6 +42,7 @@ from ringraft.client.plans import ENDED, Loops
 from ringraft.client.ratings import Ratings
 from ringraft.games.loop_settings import SETTINGS
 from ringraft.games.loop_traits import as_typed
+from ringraft.run_key import RUN_FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -64,7 +64,7 @@ REWORDED = frozenset({
 
 def _run_of(report: Report) -> str | None:
     """A loop that only the archive knows has no ``config``."""
-    return report.get("config") or ":".join(filter(None, (report.get("board_type"), report.get("name")))) or None
+    return report.get("config") or RunKey.join(report.get("board_type") or "", report.get("name")) or None
 
 
 def _title(answer: Report) -> str:
@@ -315,8 +315,8 @@ def _summary(report: Report) -> list[str]:
 
 async def _add_run(_client: Client, text: str, body: dict[str, Any]) -> None:
     run = parse_run(text, takes_generation=False, hint=f"to fork it, start a run of a new name with from={text}")
-    add_field(body, "board_type", run.game, run, "game")
-    add_field(body, "name", run.name, run, "run")
+    add_field(body, "board_type", run.variant, run, "game")
+    add_field(body, "name", run.name or None, run, "run")
 
 
 def _check_run(_context: click.Context, _argument: click.Parameter, text: str) -> str:
@@ -482,7 +482,7 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...], selectio
 )
 @run_argument(takes_generation=True, older=["to"])
 @cluster_command
-async def recover(target: Target, run: RunName) -> None:
+async def recover(target: Target, run: RunKey) -> None:
     answer = await Loops(target.client).recover(run.run, to=run.generation)
     warn(answer["warnings"])
     render(answer, lambda _: echo(*recovery_lines(answer)))

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import OutputFormat, output_format, render
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.tables import Heading, print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.client.ratings import Ratings
+from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from ringraft.responses.matrix import Cell, Matrix, Side
@@ -41,7 +41,7 @@ CSV_COLUMNS = (
 @click.option("--size", type=click.IntRange(1), help="The most rows; more generations are grouped.  [default: 10]")
 @cluster_command
 @watchable
-async def matrix(target: Target, run: RunName, first: int | None, last: int | None, size: int | None) -> None:
+async def matrix(target: Target, run: RunKey, first: int | None, last: int | None, size: int | None) -> None:
     """Show who beats whom among a run's generations.
 
     A cell has the row's score against the column, and the number of games. Pairs that have not played are empty.

@@ -17,6 +17,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client.ratings import Ratings
 from ringraft.client.subject import if_found
 from ringraft.client.training import Models
+from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -86,7 +87,7 @@ async def _fork_point(client: Client, config: str | None) -> dict[str, Any] | No
     if not (point := run.get("forked_from")):
         return None
     name, mark, _ = point["config"].partition(REMAINS_MARK)
-    return {"run": name.removesuffix(":"), "generation": point["generation"], "is_deleted": bool(mark)}
+    return {"run": RunKey.of(name).run, "generation": point["generation"], "is_deleted": bool(mark)}
 
 
 async def _origin(client: Client, sha256: str) -> tuple[str | None, int | None]:
@@ -100,19 +101,19 @@ async def _origin(client: Client, sha256: str) -> tuple[str | None, int | None]:
     rated = await _leaderboard_row(client, sha256, None)
     if not rated:
         return None, None
-    return ":".join(filter(None, (rated["config"], rated.get("experiment")))), rated.get("generation")
+    return RunKey.join(rated["config"], rated.get("experiment")), rated.get("generation")
 
 
 async def _leaderboard_row(client: Client, sha256: str, config: str | None) -> Row:
     """Return the model's rating that has the most games, or an empty row."""
-    variant = config and config.partition(":")[0]
+    variant = config and RunKey.of(config).variant
     rows: list[Row] = [row for row in await Ratings(client).all(variant) if row["model"] == sha256]
     return max(rows, key=lambda row: row["games"], default={})
 
 
 async def _anchor(client: Client, config: str | None) -> Row | None:
     """Return the agent whose rating is fixed on the scale of a run's variant, with that rating."""
-    rows = await Ratings(client).all(config.partition(":")[0]) if config else []
+    rows = await Ratings(client).all(RunKey.of(config).variant) if config else []
     return next(({"agent": row["agent"], "elo": row["elo"]} for row in rows if row["is_pinned"]), None)
 
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import verdict_text
-from ringraft.base.run_name import RunName
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import (
@@ -32,6 +31,7 @@ from ringraft.cli.training.generations import parent_text, ranges_text
 from ringraft.client import ClientError
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Models
+from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -47,7 +47,7 @@ NO_RECORDS = (
 @run_argument(takes_generation=True)
 @cluster_command
 @watchable
-async def show(target: Target, run: RunName) -> None:
+async def show(target: Target, run: RunKey) -> None:
     """Show a run and its best model, or one generation.
 
     A generation has its rating, parent, settings, losses and the statistics of its games.
@@ -178,7 +178,7 @@ FILES = Rows(
     help="Download them, each item's into DIR/GENERATION/WORK_ID.",
 )
 @cluster_command
-async def games(target: Target, run: RunName, to: Path | None) -> None:
+async def games(target: Target, run: RunKey, to: Path | None) -> None:
     """List or download the game records of a run or a generation.
 
     Each generation keeps the files of its first self-play items and matches that are not training data, such as SGF

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.run_name import FORM, RunName
 from ringraft.cli.files.check import LEADER_S
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
@@ -46,6 +45,7 @@ from ringraft.client.policy import Policy
 from ringraft.client.subject import if_found
 from ringraft.client.training import Models
 from ringraft.data.store import SHA256
+from ringraft.run_key import FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -79,7 +79,7 @@ BEST = Rows(
 @click.option("--first", type=click.IntRange(1, 1 << 40), metavar="N", help="Begin with this generation.")
 @cluster_command
 @watchable
-async def list_models(target: Target, run: RunName | None, first: int | None) -> None:
+async def list_models(target: Target, run: RunKey | None, first: int | None) -> None:
     """List all runs, or the generations of one.
 
     For a run, it shows the newest 100 generations: each one's parent, Elo, version of the code and games in its window,
@@ -161,7 +161,7 @@ model.add_command(model_show.games)
     help="Write NAME.info.json beside it. Default: only if you type the command at a prompt.",
 )
 @cluster_command
-async def download(target: Target, run: RunName, to: Path, wants_info: bool | None) -> int:
+async def download(target: Target, run: RunKey, to: Path, wants_info: bool | None) -> int:
     """Download a model's file or directory, and print its path.
 
     A run without @N stands for its best model. A hash may be shortened to 8 characters. The info has its run,
@@ -194,7 +194,7 @@ async def download(target: Target, run: RunName, to: Path, wants_info: bool | No
     return exit_code
 
 
-async def _named(client: Client, run: RunName) -> tuple[str, str | None, int | None]:
+async def _named(client: Client, run: RunKey) -> tuple[str, str | None, int | None]:
     """Return the model that the argument stands for, and its run and generation unless that is a hash.
 
     Raises CommandFailed, ClientError.
@@ -221,7 +221,7 @@ async def _expanded(client: Client, prefix: str) -> str:
 @run_argument(takes_generation=True)
 @click.argument("sha256", required=False, metavar="[MODEL]")
 @cluster_command
-async def promote(target: Target, run: RunName, sha256: str | None) -> None:
+async def promote(target: Target, run: RunKey, sha256: str | None) -> None:
     """Make a model the run's best one, without a gate.
 
     The model is the run's generation N, or else MODEL: a file or directory to upload, another run's generation, a

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import even_text, unfinished_text
-from ringraft.base.run_name import FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -45,6 +44,7 @@ from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
+from ringraft.run_key import FORM
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -70,18 +70,22 @@ AGENTS = (
 
 async def _add_game(_client: Client, text: str, body: dict[str, Any]) -> None:
     run = parse_run(text)
-    if str(run) != run.game:
-        raise click.UsageError(f"this command takes a game, and not a run or generation like {text}; write {run.game}")
-    add_field(body, "board_type", run.game, run, "game")
+    if str(run) != run.variant:
+        raise click.UsageError(
+            f"this command takes a game, and not a run or generation like {text}; write {run.variant}"
+        )
+    add_field(body, "board_type", run.variant, run, "game")
 
 
 async def _add_candidate(client: Client, text: str, body: dict[str, Any]) -> None:
     run = parse_run(text)
-    add_field(body, "board_type", run.game, run, "game")
-    if run.name is not None and body.get("promote"):
-        fix = f"to mean that, write {run.game} candidate={run.run}@N; otherwise use `ringraft model promote`"
-        raise click.UsageError(f"promote=true replaces the best model of the run {run.game}, not of {run.run}; {fix}")
-    if str(run) != run.game or "candidate" not in body:
+    add_field(body, "board_type", run.variant, run, "game")
+    if run.name and body.get("promote"):
+        fix = f"to mean that, write {run.variant} candidate={run.run}@N; otherwise use `ringraft model promote`"
+        raise click.UsageError(
+            f"promote=true replaces the best model of the run {run.variant}, not of {run.run}; {fix}"
+        )
+    if str(run) != run.variant or "candidate" not in body:
         add_field(body, "candidate", await model_of(client, run), run, "candidate")
 
 

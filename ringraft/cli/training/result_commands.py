@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from ringraft.base.run_name import RunName
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.request import DRY_RUN
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.client.ratings import Ratings
+from ringraft.run_key import RunKey
 
 
 @click.command("import")
@@ -18,7 +18,7 @@ from ringraft.client.ratings import Ratings
 @click.option("--again", "is_again", is_flag=True, help="Also import the games whose earlier import is excluded.")
 @DRY_RUN
 @cluster_command
-async def import_(target: Target, run: RunName, file: str, scope: str, is_again: bool, dry_run: bool) -> None:
+async def import_(target: Target, run: RunKey, file: str, scope: str, is_again: bool, dry_run: bool) -> None:
     """Import results from a PGN or CSV file.
 
     Prints the import's id. Games that the cluster has already count once, so repeat the command after an interruption
@@ -37,7 +37,7 @@ async def import_(target: Target, run: RunName, file: str, scope: str, is_again:
 @click.command()
 @run_argument()
 @cluster_command
-async def export(target: Target, run: RunName) -> None:
+async def export(target: Target, run: RunKey) -> None:
     """Print a game's rated results as PGN, or as CSV.
 
     Ordo and "elo import" read the PGN. With -o csv, each result is a row of numbers. Gate games and excluded results

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from ringraft.base.run_name import RunName
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, options, plural, render
@@ -16,6 +15,7 @@ from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.times import TimeParamType
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client.ratings import Ratings
+from ringraft.run_key import RunKey
 
 CONDITIONS = ("item", "agent", "node", "since", "until")
 RUN = run_argument()
@@ -62,7 +62,7 @@ def _lines(done: Answer) -> list[str]:
 @options(SELECTION)
 @click.option("--why", help="A note, which elo exclusions prints.")
 @cluster_command
-async def exclude(target: Target, run: RunName, **fields: Any) -> None:
+async def exclude(target: Target, run: RunKey, **fields: Any) -> None:
     """Keep results out of a game's ratings.
 
     Several options select the results that meet all of them, including those that are still to be played. Nothing is
@@ -80,7 +80,7 @@ async def exclude(target: Target, run: RunName, **fields: Any) -> None:
 @RUN
 @options(SELECTION)
 @cluster_command
-async def include(target: Target, run: RunName, **fields: Any) -> None:
+async def include(target: Target, run: RunKey, **fields: Any) -> None:
     """Undo the exclusions of results that have these options.
 
     \b
@@ -98,7 +98,7 @@ def _flags(rule: Answer) -> str:
 @click.command()
 @RUN
 @cluster_command
-async def exclusions(target: Target, run: RunName) -> None:
+async def exclusions(target: Target, run: RunKey) -> None:
     """List what is kept out of a game's ratings.
 
     \b

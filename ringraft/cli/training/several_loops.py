@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ringraft.base.outcomes import answer_text, first_few
-from ringraft.base.run_name import RunName
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
 from ringraft.cli.support.reasons import readable, warn
@@ -25,6 +24,7 @@ from ringraft.cli.training.plans import Kind, Report
 from ringraft.cli.work.warnings import warn_of_missing_models
 from ringraft.client import ApiError, ClientError
 from ringraft.client.plans import ENDED, Loops
+from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -79,7 +79,7 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
     ``--seeds`` leaves the runs that have had a loop as they are, so that it can be repeated, also with a higher number.
     The added runs get the settings of the first one.
     """
-    earlier: dict[RunName, Report] = {}
+    earlier: dict[RunKey, Report] = {}
     if selection.takes_seeds:
         read = _selected if selection.all_seeds else _covered
         earlier = await read(client, selection, argument_of(body), consistency="linearizable")
@@ -90,7 +90,7 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
         warnings: dict[str, Sequence[str]] = {}
         for run, request in requests.items():
             # The state stays unknown if the command is interrupted during the request.
-            row: Row = {"variant": run.game, "run": run.run, "id": None, "state": "unknown", "error": None}
+            row: Row = {"variant": run.variant, "run": run.run, "id": None, "state": "unknown", "error": None}
             rows.append(row)
             if selection.seeds and run in earlier:
                 row |= {"id": earlier[run]["id"], "state": earlier[run]["state"]}
@@ -177,12 +177,12 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
     return await _steer_each(client, action, _current_by_run(loops))
 
 
-async def _steer_each(client: Client, action: Action, loops: Mapping[RunName, Report]) -> int:
+async def _steer_each(client: Client, action: Action, loops: Mapping[RunKey, Report]) -> int:
     rows: list[Row] = []
     errors: list[ClientError] = []
     warnings: dict[str, Sequence[str]] = {}
     for run, loop in loops.items():
-        row: Row = {"variant": run.game, "run": run.run, "id": loop["id"], "state": loop["state"]}
+        row: Row = {"variant": run.variant, "run": run.run, "id": loop["id"], "state": loop["state"]}
         row |= {"is_changed": False, "error": None}
         rows.append(row)
         if not action.applies_to(loop["state"]):
@@ -214,7 +214,7 @@ def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
     return state_before if answer["status"] == "set" else str(answer["status"])
 
 
-async def show(client: Client, kind: Kind, selection: Selection, argument: RunName) -> None:
+async def show(client: Client, kind: Kind, selection: Selection, argument: RunKey) -> None:
     """Print a row and the problems of each selected loop. A document has each one's whole status."""
     reports, rows = [], []
     for loop in (await _selected(client, selection, argument)).values():
@@ -237,7 +237,7 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
     """Say on stderr which loops a selector would have added to a command on one run. A failed request is ignored."""
     if config is None:
         return
-    own_run = RunName.parse(config)
+    own_run = RunKey.parse(config)
     selection, argument = Selection.widest(own_run)
     with suppress(ClientError):
         loops = _current_by_run(await Loops(client, deadline_s=NOTE_DEADLINE_S).all(1))
@@ -253,8 +253,8 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
 
 
 async def _selected(
-    client: Client, selection: Selection, argument: RunName, *, consistency: str | None = None
-) -> dict[RunName, Report]:
+    client: Client, selection: Selection, argument: RunKey, *, consistency: str | None = None
+) -> dict[RunKey, Report]:
     """Return the current loop of each run in the selection. Raises CommandFailed if there is none."""
     loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
     selected = {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
@@ -267,18 +267,18 @@ async def _selected(
 
 
 async def _covered(
-    client: Client, selection: Selection, argument: RunName, *, consistency: str | None = None
-) -> dict[RunName, Report]:
+    client: Client, selection: Selection, argument: RunKey, *, consistency: str | None = None
+) -> dict[RunKey, Report]:
     """Return the current loop of each run in the selection, which may have none."""
     loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
     return {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
 
 
-def _current_by_run(loops: Iterable[Report]) -> dict[RunName, Report]:
+def _current_by_run(loops: Iterable[Report]) -> dict[RunKey, Report]:
     """Return each run's unfinished loop, or else its newest, in the order of the runs' names."""
     with_run = [loop for loop in loops if loop.get("config")]
     with_run.sort(key=lambda loop: (loop["config"], _is_unfinished(loop["state"]), loop["created_at"]))
-    return {RunName.parse(loop["config"]): loop for loop in with_run}
+    return {RunKey.parse(loop["config"]): loop for loop in with_run}
 
 
 def _failure(error: ClientError) -> Row:

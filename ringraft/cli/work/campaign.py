@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from ringraft.base.run_name import RUN_FORM
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -17,6 +16,7 @@ from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.run_argument import add_field, given_twice, parse_run, split_run
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.client.automation import Campaigns
+from ringraft.run_key import RUN_FORM, RunKey
 
 
 @click.group()
@@ -100,8 +100,8 @@ def _body(given: dict[str, Any]) -> dict[str, Any]:
 
 def _add_run(body: dict[str, Any], text: str) -> None:
     run = parse_run(text, takes_generation=False, hint=f"give model={text} to play with that one")
-    add_field(body["config"], "board_type", run.game, run, "game")
-    if run.name is None:
+    add_field(body["config"], "board_type", run.variant, run, "game")
+    if not run.name:
         return
     if "experiment" in body:
         raise given_twice("run", run, f"--experiment {body['experiment']}")
@@ -109,7 +109,7 @@ def _add_run(body: dict[str, Any], text: str) -> None:
 
 
 def _run_of(campaign: Answer) -> str | None:
-    return ":".join(filter(None, (campaign["class"], campaign.get("experiment")))) or None
+    return RunKey.join(campaign["class"] or "", campaign.get("experiment")) or None
 
 
 def _sprt(text: str) -> dict[str, float]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.legacy import campaigns as legacy_campaigns
 from ringraft.state.legacy import completion as legacy_completion
 from ringraft.state.legacy import ids
@@ -25,7 +26,6 @@ from ringraft.state.training.decide.dataset import has_lost_state
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.deletions import is_of_deleted_run
 from ringraft.state.training.games import (
-    game_name,
     game_of,
     game_refusal,
     is_same_request,
@@ -83,13 +83,12 @@ class Answers(TrainingTables):
         return TOO_OLD if self.games and is_too_old(self, shape, node_id) else None
 
     def why_refused(self, shape: ShapeKey, workers: int, reasons: Mapping[str, int]) -> str | None:
+        game = RunKey.of(shape.variant).board_type
         if NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
-            message = f"none of the {workers} registered workers runs the code of game {game_name(shape.variant)}"
+            message = f"none of the {workers} registered workers runs the code of game {game}"
             return f"{message} (worker.allow_code is off)"
         if NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape.variant:
-            return (
-                f"none of the {workers} registered workers offers {shape.work_type} for game {game_name(shape.variant)}"
-            )
+            return f"none of the {workers} registered workers offers {shape.work_type} for game {game}"
         return None
 
     def item_maker(self, op: Claim, at: EntryContext, spare: FreeCapacity) -> CampaignItemFactory | None:

@@ -7,41 +7,34 @@ only while the game's current version has that board.
 
 from __future__ import annotations
 
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.run_key import RunKey
 from ringraft.state.training.records import GameRecord, TrainingTables
-
-BOARD_SEPARATOR = "."
-
-
-def game_name(class_key: str) -> str:
-    """The ``board_type`` of a variant: ``nim`` for ``nim_2p``, and ``discs.hex7`` for ``discs.hex7_2p``."""
-    return class_key.rpartition("_")[0]
 
 
 def game_named(tables: TrainingTables, name: str) -> GameRecord | None:
     """Return the registered game that has this name, or that has a board of this name."""
     if name in tables.games:
         return tables.games[name]
-    own_name, _, board = name.partition(BOARD_SEPARATOR)
+    own_name, board = RunKey.split_board(name)
     game = tables.games.get(own_name)
     return game if game is not None and board in game.boards else None
 
 
 def game_of_variant(tables: TrainingTables, key: str) -> GameRecord | None:
     """Return the registered game of a variant or a run."""
-    return game_named(tables, game_name(key.partition(SEPARATOR)[0]))
+    return game_named(tables, RunKey.of(key).board_type)
 
 
 def registered_name(tables: TrainingTables, key: str) -> str:
     """Return the name under which the game of a variant or a run is registered, or would be."""
     game = game_of_variant(tables, key)
-    return game_name(key.partition(SEPARATOR)[0]) if game is None else game.name
+    return RunKey.of(key).board_type if game is None else game.name
 
 
 def board_of(tables: TrainingTables, key: str) -> str:
     """Return the board of a variant or a run, such as ``hex7``. Empty if it is not played on a board."""
-    name = game_name(key.partition(SEPARATOR)[0])
-    return name.removeprefix(registered_name(tables, key)).removeprefix(BOARD_SEPARATOR)
+    board_type = RunKey.of(key).board_type
+    return "" if board_type == registered_name(tables, key) else RunKey.split_board(board_type)[1]
 
 
 def share_boards(tables: TrainingTables, key: str, other: str) -> bool:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
@@ -49,8 +50,6 @@ MIXED_PAGES_MAX = 2000
 """A window reaches over at most this many partly excluded pages, about 200,000 items. Each has to be decoded once."""
 STALE_PAGES_MAX = 200
 """With ``max_lag``, a window ends at this many pages in a row without a fresh game, about 20,000 items."""
-SEPARATOR = ":"
-"""Separates the variant from the experiment in a dataset's key. No variant contains it."""
 
 
 class Window(NamedTuple):
@@ -85,11 +84,7 @@ def fixed_window(training: NewItem | GenerationRecord) -> Window | None:
 
 def key_of(of: NewItem | CampaignOrder) -> str:
     """The key of an item's or campaign's dataset and models, such as ``hex8_2p`` or ``hex8_2p:baseline``."""
-    return joined(of.class_key, of.experiment)
-
-
-def joined(variant: str, experiment: str) -> str:
-    return f"{variant}{SEPARATOR}{experiment}" if experiment else variant
+    return RunKey.join(of.class_key, of.experiment)
 
 
 def has_games(tables: TrainingTables, key: str) -> bool:

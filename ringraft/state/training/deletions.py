@@ -14,18 +14,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from ringraft.run_key import RunKey
 from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.training import generations
-from ringraft.state.training.boards import BOARD_SEPARATOR, game_name
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.generations import REMAINS_MARK
 from ringraft.state.training.records import DeletedRunRecord, ResultSelection, TrainingTables
 
 DELETIONS_SINCE: Final = 11
-
-
-def variant_of(key: str) -> str:
-    return key.partition(SEPARATOR)[0]
 
 
 def all_runs(tables: TrainingTables) -> set[str]:
@@ -38,8 +34,8 @@ def all_runs(tables: TrainingTables) -> set[str]:
 
 def is_of_game(tables: TrainingTables, key: str, game: str) -> bool:
     """Return whether a run is of this game, on any board that the game has or had."""
-    board_type = game_name(variant_of(key))
-    return board_type == game or (board_type.partition(BOARD_SEPARATOR)[0] == game and board_type not in tables.games)
+    board_type = RunKey.of(key).board_type
+    return board_type == game or (RunKey.split_board(board_type)[0] == game and board_type not in tables.games)
 
 
 def keys_of_game(tables: TrainingTables, game: str) -> set[str]:
@@ -49,7 +45,7 @@ def keys_of_game(tables: TrainingTables, game: str) -> set[str]:
     keys.update(key_of(schedule.order.item) for schedule in tables.schedules.values())
     keys.update(key_of(tables.items[next(iter(ids))].spec.new) for ids in tables.indexes.run_items.values())
     own = {key for key in keys if is_of_game(tables, key, game)}
-    return own | set(map(variant_of, own))
+    return own | {RunKey.of(key).variant for key in own}
 
 
 def is_being_deleted(tables: TrainingTables, key: str) -> bool:
@@ -67,12 +63,12 @@ def deleted_wall_ms(tables: TrainingTables, key: str) -> int:
 
 def game_deleted_wall_ms(tables: TrainingTables, key: str) -> int:
     """Return the time up to which the results and plans of a run's variant are of a deleted game, or -1."""
-    record = tables.deleted_runs.get(variant_of(key))
+    record = tables.deleted_runs.get(RunKey.of(key).variant)
     return -1 if record is None or record.game_wall_ms is None else record.game_wall_ms
 
 
 def deleted_in(tables: TrainingTables, variant: str) -> list[DeletedRunRecord]:
-    return [record for key, record in tables.deleted_runs.items() if variant_of(key) == variant]
+    return [record for key, record in tables.deleted_runs.items() if RunKey.of(key).variant == variant]
 
 
 def is_of_deleted_run(tables: TrainingTables, item: Item) -> bool:
@@ -83,8 +79,8 @@ def is_of_deleted_run(tables: TrainingTables, item: Item) -> bool:
 
 def remains_of(key: str, number: int) -> str:
     """Return the key of the generations that the deletion with this number leaves of a run."""
-    variant, _, name = key.partition(SEPARATOR)
-    return f"{variant}{SEPARATOR}{name}{REMAINS_MARK}{number // SEQS_PER_ENTRY}"
+    variant, name = RunKey.split(key)
+    return RunKey.join(variant, f"{name}{REMAINS_MARK}{number // SEQS_PER_ENTRY}")
 
 
 def kept_for_leagues(tables: TrainingTables) -> set[bytes]:

@@ -13,11 +13,11 @@ from functools import lru_cache
 
 import msgpack
 
+from ringraft.run_key import RunKey
 from ringraft.state.matching import requirements_fault, unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.queue.records import Item, NodeRecord, ShapeKey, StateKey, needs_code, overlap, state_needed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAMES_RELEASES, offer_of
-from ringraft.state.training.boards import game_name as game_name
 from ringraft.state.training.boards import game_named, game_of_variant, registered_name
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of, version_of
@@ -78,7 +78,7 @@ def anchor_of(tables: TrainingTables, class_key: str) -> str | None:
 
 def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str | None:
     """The reason why a worker that offers the games in ``packed`` cannot play such an item's game, or None."""
-    work_type, name = shape.work_type, game_name(shape.variant)
+    work_type, name = shape.work_type, RunKey.of(shape.variant).board_type
     offer = offer_of(packed)
     names = offer.names(work_type)
     if (names is None and not offer.is_first_release) or name in (names or ()):
@@ -107,12 +107,16 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
         return True
     own_games = offer_of(node.games).names(shape.work_type)
     # A declared executor does not read the game.
-    return shape.work_type in STAGE_TYPES and own_games is not None and game_name(shape.variant) not in own_games
+    return (
+        shape.work_type in STAGE_TYPES
+        and own_games is not None
+        and RunKey.of(shape.variant).board_type not in own_games
+    )
 
 
 def release_needed(tables: TrainingTables, shape: ShapeKey) -> int:
     """Return the oldest release whose workers can run such items, or 0 if any can."""
-    game = game_named(tables, game_name(shape.variant))
+    game = game_named(tables, RunKey.of(shape.variant).board_type)
     needed = 0 if game is None else game.oldest_release
     if game is not None and game.trainer_plays and shape.work_type == TRAINING:
         needed = max(needed, FIRST_WITH_OWN_GAMES)

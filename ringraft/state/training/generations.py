@@ -11,6 +11,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import Rejected
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training.records import AncestryRecord, GenerationRecord, Rollback, TrainingTables
@@ -55,7 +56,7 @@ def is_remains(key: str) -> bool:
 
 
 def runs_of(tables: TrainingTables, variant: str) -> list[str]:
-    return [key for key in tables.ancestries if key.partition(":")[0] == variant and not is_remains(key)]
+    return [key for key in tables.ancestries if RunKey.of(key).variant == variant and not is_remains(key)]
 
 
 def first_owner(tables: TrainingTables, keys: Iterable[str], model: bytes) -> str | None:
@@ -142,7 +143,7 @@ def choices(tables: TrainingTables, key: str) -> str:
     """Says which generations there are, for the error about one that is not there."""
     if known := numbers(tables, key):
         return f"its generations are {known[0]} to {known[-1]}"
-    runs = (run for run in tables.indexes.generations if run.startswith(f"{key}:") and not is_remains(run))
+    runs = (run for run in tables.indexes.generations if RunKey.of(run).variant == key != run and not is_remains(run))
     named = sorted(runs)[:EXPERIMENTS_SHOWN]
     return "it has no models yet" + (f"; name a run that has some: {', '.join(named)}" if named else "")
 

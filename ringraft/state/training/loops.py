@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ringraft.run_key import RunKey
 from ringraft.state.legacy import ids
 from ringraft.state.model import PENDING, NewItem, Origin, Purpose, WindowSize, WorkState
 from ringraft.state.payloads import unpacked_map
@@ -17,7 +18,7 @@ from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import COUNT_MAX, SEPARATOR, excluded_games, games_of, span_of
+from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, span_of
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
@@ -97,7 +98,7 @@ def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
 
 def live_steps(tables: TrainingTables, key: str) -> list[Item]:
     """Return the unfinished steps of a run's loops and gauntlets, oldest first."""
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     indexed = (tables.items[work_id] for work_id in tables.indexes.steps.get((variant, experiment), ()))
     steps = (item for item in indexed if is_for_leader(item.spec) or loop_id_of(tables, item))
     return sorted(steps, key=lambda item: item.spec.seq)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
+from ringraft.run_key import RunKey
 from ringraft.state.cluster.records import ClusterTables
 from ringraft.state.model import (
     NO_TRAFFIC,
@@ -365,7 +366,7 @@ class LoopRecord(Stored):
     @property
     def key(self) -> str:
         """The key of its dataset and models."""
-        return f"{self.class_key}:{self.experiment}" if self.experiment else self.class_key
+        return RunKey.join(self.class_key, self.experiment)
 
     @property
     def has_ended(self) -> bool:

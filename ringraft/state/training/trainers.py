@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from ringraft.run_key import RunKey
 from ringraft.state.queue.records import Item
 from ringraft.state.training import loops
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.records import TrainingTables
 
 MIXING_SHOWN_MS = 86_400_000
@@ -13,7 +14,7 @@ MIXING_SHOWN_MS = 86_400_000
 
 def trainers_of(tables: TrainingTables, key: str) -> list[str]:
     """The ids of the key's unfinished loops and training campaigns, oldest first."""
-    campaigns = (tables.campaigns[name] for name in tables.indexes.rules.get(key.partition(SEPARATOR)[0], ()))
+    campaigns = (tables.campaigns[name] for name in tables.indexes.rules.get(RunKey.of(key).variant, ()))
     found = [
         *((one.created_wall_ms, name) for name, one in tables.loops.items() if one.key == key and not one.has_ended),
         *(
@@ -35,6 +36,6 @@ def trainer_of(tables: TrainingTables, item: Item) -> str:
 
 def in_flight(tables: TrainingTables, key: str) -> list[Item]:
     """The key's unfinished trainings and steps of plans, oldest first."""
-    variant, _, experiment = key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(key)
     live = (tables.items[name] for name in tables.indexes.deciding_items.get((variant, experiment), ()))
     return sorted(live, key=lambda item: item.spec.seq)

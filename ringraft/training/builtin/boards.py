@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, nearest, shown
+from ringraft.run_key import RunKey
 from ringraft.training.builtin import openspiel
 
 VARIANT_CHARS_MAX: Final = 60
@@ -35,7 +36,7 @@ class Board:
     @property
     def variant(self) -> str:
         """The name of the game with its parameters and player count, such as ``hex8_2p``."""
-        return f"{self.rules}_{self.players}p"
+        return RunKey.join_players(self.rules, self.players)
 
 
 BOARDS: Final = {

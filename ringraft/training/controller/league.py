@@ -25,13 +25,13 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.base.run_name import players_of
+from ringraft.run_key import RunKey
 from ringraft.state.commands import SetLeague, StartLoop
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import ConfigRecord, GenerationRecord, League, LeagueMember, LoopRecord, MemberKind
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.deletions import kept_for_leagues
 from ringraft.state.training.league import LEAGUES_SINCE, spread, with_opponent
 from ringraft.training import catalog
@@ -220,13 +220,13 @@ def _earlier_members(tables: Tables, best: LeagueMember, promoted: set[bytes | N
 
 def _ancestors(tables: Tables, key: str, number: int) -> Iterator[GenerationRecord]:
     """Yield a generation and its ancestors, newest first, also those before a fork within the variant."""
-    variant = key.partition(SEPARATOR)[0]
+    variant = RunKey.of(key).variant
     seen = set()
     while (generation := generations.generation(tables, key, number)) is not None and (key, number) not in seen:
         yield generation
         seen.add((key, number))
         key, number = generation.parent_key or key, generation.parent
-        if generation.parent_key and key.partition(SEPARATOR)[0] != variant:
+        if generation.parent_key and RunKey.of(key).variant != variant:
             return
 
 
@@ -235,7 +235,7 @@ def _named_member(tables: Tables, loop: LoopRecord, name: str) -> LeagueMember |
     if (model := sha256_of(name)) is not None:
         number = generations.number_of(tables, loop.key, model)
         return LeagueMember(MemberKind.MODEL, name, run=loop.key if number else "", generation=number)
-    if name.partition(SEPARATOR)[0] == loop.class_key:
+    if RunKey.of(name).variant == loop.class_key:
         model = _config_of(tables, name).model
         return LeagueMember(
             MemberKind.RUN, model.hex(), run=name, generation=generations.number_of(tables, name, model)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.run_key import RunKey
 from ringraft.state.commands import Cancel
 from ringraft.state.model import PENDING
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.state.training.datasets import SEPARATOR, USABLE_SINCE, fixed_window, key_of, with_current_window
+from ringraft.state.training.datasets import USABLE_SINCE, fixed_window, key_of, with_current_window
 from ringraft.training.history.loops import settings_of
 
 
@@ -40,7 +41,7 @@ def _unfinished_items(tables: Tables, key: str) -> Iterator[tuple[Item, int]]:
         if loop.key == key and not (loop.has_ended or loop.is_endless):
             wanted_games = settings_of(loop).num_games
             yield from ((item, wanted_games) for item in loops.live_items(tables, loop.loop_id))
-    for name in tables.indexes.rules.get(key.partition(SEPARATOR)[0], ()):
+    for name in tables.indexes.rules.get(RunKey.of(key).variant, ()):
         order = tables.campaigns[name].order
         if key_of(order) == key:
             for work_id in tables.indexes.campaign_items.get(name, ()):

@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from ringraft.run_key import RunKey
 from ringraft.state.records import GenerationRecord, Strength
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
-from ringraft.state.training.boards import game_name, game_of_variant
-from ringraft.state.training.datasets import SEPARATOR
+from ringraft.state.training.boards import game_of_variant
 from ringraft.training import catalog
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings import decline
@@ -114,8 +114,8 @@ def _opponents(tables: Tables, key: str, line: Line) -> dict[str, str]:
     models = (model.hex() for _, model in tables.configs[key].earlier)
     agents = [row.model for row in line.ratings.rows if model_of(row.model)[0] is None]
     # Imports can bring any number of players, which must not crowd out the game's own agents.
-    variant = key.partition(SEPARATOR)[0]
-    game = game_of_variant(tables, variant) or catalog.named(game_name(variant))
+    variant = RunKey.of(key).variant
+    game = game_of_variant(tables, variant) or catalog.named(RunKey.of(variant).board_type)
     agents.sort(key=lambda agent: agent not in game.agents)
     rated = {line.rated[model].model: model for model in models if model in line.rated}
     return rated | {agent: agent for agent in agents[:AGENTS_MAX]}

@@ -20,11 +20,12 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import LoopSettings, changed
+from ringraft.run_key import RunKey
 from ringraft.state.commands import ChangeLoop
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import GameRecord, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import BOARD_SEPARATOR, board_of, game_name, game_of_variant, registered_name
+from ringraft.state.training.boards import board_of, game_of_variant, registered_name
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
@@ -170,12 +171,12 @@ def _fault(
     tables: Tables, version: GameRecord, variant: str, config: Mapping[str, Any], work_types: Sequence[str]
 ) -> str | None:
     """Return why workers would refuse the items of a config. They ignore parameters that the game does not declare."""
-    board = game_name(variant).partition(BOARD_SEPARATOR)[2]
+    board = RunKey.of(variant).board
     if board and board not in registered(version).boards:
         return f"{version.name} has no board {board}"
     if not work_types:
         return None
-    game = registered(version, game_name(variant))
+    game = registered(version, RunKey.of(variant).board_type)
     if fixed := _fixed_params(tables, version, variant, config):
         return f"it sets {', '.join(fixed)}, which the boards fix"
     of_boards = {name for values in game.boards.values() for name in values}
@@ -193,7 +194,7 @@ def _fault(
 def _fixed_params(tables: Tables, version: GameRecord, variant: str, config: Mapping[str, Any]) -> list[str]:
     if board_of(tables, variant) not in registered(version).boards:
         return []
-    return sorted(registered(version, game_name(variant)).fixed_params.intersection(params_of(config)))
+    return sorted(registered(version, RunKey.of(variant).board_type).fixed_params.intersection(params_of(config)))
 
 
 def _loop_warnings(loop: LoopRecord, current: GameRecord, version: GameRecord) -> Iterator[str]:
@@ -247,7 +248,7 @@ def _order_warnings(order: _Order, current: GameRecord, version: GameRecord) -> 
 
 
 def _described(version: GameRecord, variant: str) -> Description:
-    return registered(version, game_name(variant))
+    return registered(version, RunKey.of(variant).board_type)
 
 
 def _dropped_params(config: Mapping[str, Any], before: Description, after: Description) -> list[str]:

@@ -8,11 +8,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.archive.store import Archive
-from ringraft.base.run_name import UNNAMED
+from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.times import wall_ms_of
 from ringraft.state.training import deletions
-from ringraft.state.training.datasets import SEPARATOR, joined
 from ringraft.training.history.progress import origins
 
 
@@ -51,16 +50,16 @@ def runs_in_match(variant: str, config: Mapping[str, Any]) -> list[str]:
     """Return the two runs of a match from the config of one of its steps. Any other plan has none."""
     match config.get("sides"):
         case {"first": {"name": str(first)}, "second": {"name": str(second)}}:
-            return [joined(variant, "" if name == UNNAMED else name) for name in (first, second)]
+            return [RunKey.join(variant, name) for name in (first, second)]
     return []
 
 
 def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
     """Return whether the plan with this first step, which was started for the run ``key``, went with a deletion."""
-    config, variant = first["config"], deletions.variant_of(key)
+    config, variant = first["config"], RunKey.of(key).variant
     deleted_ms = [deletions.game_deleted_wall_ms(tables, key)]
     # A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
-    if SEPARATOR in key or config.get("planner") == "loop" or config.get("promote"):
+    if RunKey.of(key).name or config.get("planner") == "loop" or config.get("promote"):
         deleted_ms.append(deletions.deleted_wall_ms(tables, key))
     deleted_ms += (deletions.deleted_wall_ms(tables, run) for run in runs_in_match(variant, config))
     return wall_ms_of(first["created_at"]) <= max(deleted_ms)
@@ -68,10 +67,10 @@ def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
 
 def without_deleted(tables: Tables, times: Mapping[str, int]) -> dict[str, int]:
     """Return the result of ``last_activity`` without the keys under which nothing has happened since a deletion."""
-    variants = set(map(deletions.variant_of, deletions.all_runs(tables)))
+    variants = {RunKey.of(key).variant for key in deletions.all_runs(tables)}
     deleted_ms = {key: record.wall_ms for key, record in tables.deleted_runs.items()}
     for key, record in tables.deleted_runs.items():
         # The results of a named run are stored under its variant.
-        if (variant := deletions.variant_of(key)) not in variants:
+        if (variant := RunKey.of(key).variant) not in variants:
             deleted_ms[variant] = max(deleted_ms.get(variant, 0), record.wall_ms)
     return {key: at_ms for key, at_ms in times.items() if at_ms > deleted_ms.get(key, -1)}

@@ -6,12 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
-from ringraft.base.run_name import UNNAMED as UNNAMED
 from ringraft.games.loop_settings import fields_where
 from ringraft.responses.parts import Json
+from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.training.planners.loop import Loop
 
 NAMES_SHOWN: Final = 10
@@ -19,7 +18,7 @@ COMPARED: Final = fields_where(lambda setting: setting.traits.is_compared)
 
 
 def name_of(key: str) -> str:
-    return key.partition(SEPARATOR)[2] or UNNAMED
+    return RunKey.of(key).name or UNNAMED
 
 
 def label(name: str) -> str:
@@ -35,7 +34,7 @@ def keys_of(tables: Tables, variant: str) -> list[str]:
         *((one.promoted_wall_ms or 0, key) for key, one in tables.configs.items() if one.model),
         *((one.changed_wall_ms, one.key) for one in tables.loops.values() if not one.has_ended),
     ]
-    own = sorted((pair for pair in times if pair[1].partition(SEPARATOR)[0] == variant), reverse=True)
+    own = sorted((pair for pair in times if RunKey.of(pair[1]).variant == variant), reverse=True)
     return list(dict.fromkeys(key for _, key in own))
 
 

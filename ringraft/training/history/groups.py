@@ -17,8 +17,9 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringraft.base.outcomes import elo_text, mean_text
-from ringraft.base.run_name import SEEDS_MAX, UNNAMED, RunName, seed_number, without_seed
+from ringraft.base.run_name import SEEDS_MAX, seed_number, without_seed
 from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
+from ringraft.run_key import UNNAMED, RunKey
 from ringraft.training.history.comparison import Entry, measured_models, unequal_matches
 from ringraft.training.history.experiments import differing, label
 from ringraft.training.ratings import points, scatter
@@ -283,9 +284,9 @@ def _advice_on_seeds(*groups: Group) -> str:
     are_named_alike = all(group.name == stem for group, stem in zip(groups, stems, strict=True))
     if not are_named_alike or max(numbers) >= SEEDS_MAX:
         return "More seeds narrow the interval."
-    variant = RunName.parse(groups[0].entries[0].row["config"]).game
+    variant = RunKey.parse(groups[0].entries[0].row["config"]).variant
     seeds = min(max(numbers) + SEEDS_ADDED, SEEDS_MAX)
-    commands = " and ".join(f"`ringraft loop start {variant}:{stem} --seeds {seeds}`" for stem in stems)
+    commands = " and ".join(f"`ringraft loop start {RunKey.join(variant, stem)} --seeds {seeds}`" for stem in stems)
     return f"More seeds narrow the interval: {commands} add some."
 
 

@@ -10,12 +10,13 @@ from typing import Any
 
 from ringraft.archive.store import Archive
 from ringraft.responses.ratings import MeanPoints, Verdict
+from ringraft.run_key import RunKey
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, Check, ConfigRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, milestones
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.deletions import deleted_wall_ms
 from ringraft.state.training.protection import check_of, fall_of
 from ringraft.training.history.deleted import deleted_models
@@ -117,7 +118,7 @@ async def read_lines(
     is_solo = (game := game_of_variant(tables, variant)) is not None and game.declaration.seats == 1
 
     def build() -> list[Line]:
-        named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
+        named = (one for name, one in configs.items() if RunKey.of(name).variant == variant != name)
         others, rated = foreign.union(*map(_bests, named)), _by_simulations(ratings.rows)
         lines = []
         for key, models, numbers in zip(keys, trained, recorded, strict=True):
@@ -230,7 +231,7 @@ class Verdicts:
         self._known = {other: one for other, one in self._known.items() if now_ms < one[1]}
         if name in self._known:
             return self._known[name][0]
-        variant = key.partition(SEPARATOR)[0]
+        variant = RunKey.of(key).variant
         [line] = await read_lines(self._archive, self._results, tables, variant, [key], tables.wall_ms)
         found = await asyncio.to_thread(verdict_of, line)
         if (agents := len(line.ratings.rows)) >= REUSED_AGENTS_MIN:
@@ -266,7 +267,7 @@ def _line(
     now_ms: int,
 ) -> Line:
     """``foreign`` are the models of all experiments, and of deleted runs."""
-    (trained, older), experiment = models, key.partition(SEPARATOR)[2]
+    (trained, older), experiment = models, RunKey.of(key).name
     best = record.model.hex() if record and record.model else None
     simulations, rated = _comparable(by_simulations, best, {row["model"] for row in trained})
     # Models that were trained elsewhere count too: an experiment's if they were its best, the variant's if rated.

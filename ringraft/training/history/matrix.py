@@ -13,7 +13,6 @@ from typing import Final
 
 from ringraft.base.run_name import players_of
 from ringraft.responses.matrix import Cell, Matrix, Side
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.training.match_counts import sum_shared
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.elo import Pairing
@@ -60,7 +59,7 @@ def matrix_of(key: str, line: Line, wanted: range, size: int, run_of: Callable[[
     sides += [{"first": None, "last": None, "agent": agent} for agent in agents]
     return {
         "config": key,
-        "num_players": players_of(key.partition(SEPARATOR)[0]),
+        "num_players": players_of(key),
         "generations_per_side": width,
         "sides": sides,
         "cells": [_cell_view(row, column, tallies) for (row, column), tallies in sorted(cells.items())],

@@ -8,10 +8,10 @@ from typing import Any, cast
 
 from ringraft.responses.play import PlayStats
 from ringraft.responses.ratings import ActiveConfig, GamesPlayed, Progress, RunSummary, TrainedModel, Verdict
+from ringraft.run_key import RunKey
 from ringraft.state.records import ACTIVE, FAILED, CostRecord
 from ringraft.state.tables import Tables
 from ringraft.state.times import known_time
-from ringraft.state.training.datasets import SEPARATOR
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
 from ringraft.training.history.comparison import HOUR_MS
@@ -34,13 +34,13 @@ def active_configs(tables: Tables, archived: Mapping[str, int]) -> list[ActiveCo
     for key, record in tables.configs.items():
         times[key] = max(times.get(key, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
     for key, dataset in tables.datasets.items():
-        if SEPARATOR in key:
+        if RunKey.of(key).name:
             times[key] = max(times.get(key, 0), dataset.next_wall_ms)
     for loop in tables.loops.values():
         if not loop.has_ended:
             times[loop.key] = max(times.get(loop.key, 0), loop.created_wall_ms)
     # A variant whose games were all played by experiments has nothing of its own to show, so it comes last.
-    hollow = {key.partition(SEPARATOR)[0] for key in times if SEPARATOR in key} - {*tables.datasets, *tables.lineages}
+    hollow = {RunKey.of(key).variant for key in times if RunKey.of(key).name} - {*tables.datasets, *tables.lineages}
     names = sorted(
         (name for name in times if name), key=lambda name: (name in hollow, name not in archived, -times[name], name)
     )
@@ -53,7 +53,7 @@ def active_runs(tables: Tables, archived: Mapping[str, int]) -> list[str]:
     A run whose loop has failed is listed even if it has nothing else.
     """
     keys = [row["config"] for row in active_configs(tables, archived)]
-    holders = {key.partition(SEPARATOR)[0] for key in keys if SEPARATOR in key}
+    holders = {RunKey.of(key).variant for key in keys if RunKey.of(key).name}
     runs = [key for key in keys if key not in holders or key in keys_of(tables, key)]
     runs += sorted({loop.key for loop in tables.loops.values() if loop.state == FAILED}.difference(runs))
     looping = {loop.key for loop in tables.loops.values() if not loop.has_ended}

@@ -15,9 +15,10 @@ from ringraft.archive.row import ArchiveRow, item_of, render_body
 from ringraft.archive.store import backfill
 from ringraft.archive.usage import SPAN_MAX_S
 from ringraft.responses.work import WorkItem
+from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import Item
-from ringraft.state.training.datasets import SEPARATOR, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import origin_of
 from ringraft.state.training.play_stats import training_stats_of
 from ringraft.state.training.results import MATCH_PREFIX, games_played, trained_model
@@ -139,7 +140,7 @@ def details_of(
 def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:
     """The models that were trained in any experiment of a variant."""
     sql = "SELECT model FROM trained WHERE config > ? AND config < ?"
-    return {model for (model,) in connection.execute(sql, (variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))}
+    return {model for (model,) in connection.execute(sql, RunKey.named_range(variant))}
 
 
 def origins(connection: sqlite3.Connection, variant: str, deleted_wall_ms: Mapping[str, int]) -> dict[str, str]:
@@ -148,7 +149,7 @@ def origins(connection: sqlite3.Connection, variant: str, deleted_wall_ms: Mappi
         "SELECT model, config, at_wall_ms FROM (SELECT * FROM trained UNION ALL SELECT * FROM retrained) "
         "WHERE config = ? OR (config > ? AND config < ?) ORDER BY at_wall_ms DESC"
     )
-    rows = connection.execute(sql, (variant, variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))
+    rows = connection.execute(sql, (variant, *RunKey.named_range(variant)))
     return {model: key for model, key, at_ms in rows if at_ms > deleted_wall_ms.get(key, -1)}
 
 

@@ -23,7 +23,7 @@ from ringraft.games import command, manifest, points
 from ringraft.games.description import why_fixed
 from ringraft.games.manifest import FILE_NAME, SIMULATIONS, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
-from ringraft.state.training.boards import BOARD_SEPARATOR
+from ringraft.run_key import RunKey
 from ringraft.state.training.match_counts import count_places
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
@@ -118,7 +118,7 @@ def plan(task: Task, note: Note) -> Result:
 
 def _on_board(game: Manifest, config: Mapping[str, Any]) -> Manifest:
     """Return the game on the board that an item names, if it names one. Raises ArgumentError."""
-    board, given = config.get("board_type", "").partition(BOARD_SEPARATOR)[2], config.get("params", {})
+    board, given = RunKey.split_board(config.get("board_type", ""))[1], config.get("params", {})
     if not board:
         if missing := sorted(game.board_params - game.params.keys() - given.keys()):
             fix = f"give it a default under params in {FILE_NAME}, or play on one of {', '.join(game.boards)}"

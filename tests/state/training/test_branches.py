@@ -9,6 +9,7 @@ import pytest
 from chaos.sim.history_operator import history_command
 from ringraft.duties.file_references import referenced
 from ringraft.problems.training import of_training
+from ringraft.run_key import RunKey
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits, NewItem
@@ -46,7 +47,7 @@ class Run:
         return self.queue.item(claimed[0]) if claimed else None
 
     def play(self, name="a", node="w1", item=None):
-        best = self.tables.configs.get(datasets.joined(NIM, name))
+        best = self.tables.configs.get(RunKey.join(NIM, name))
         config = msgpack.packb({"num_games": 2, "model": best.model.hex() if best and best.model else None})
         if item is None:
             self.queue.done(ops.Add(NewItem("selfplay", config, class_key=NIM, experiment=name, priority=100)))
@@ -56,8 +57,8 @@ class Run:
     def train(self, name="a"):
         self.queue.done(ops.Add(NewItem("training", b"\x80", class_key=NIM, experiment=name, window=WINDOW)))
         model = self.trained(self.claim("training"))
-        self.queue.done(ops.PromoteModel(datasets.joined(NIM, name), model))
-        self.queue.control(datasets.joined(NIM, name))
+        self.queue.done(ops.PromoteModel(RunKey.join(NIM, name), model))
+        self.queue.control(RunKey.join(NIM, name))
 
     def trained(self, item):
         number = generations.newest(self.tables, item["game_dataset"]["dataset"]) + 1
@@ -82,9 +83,7 @@ class Run:
         play = CampaignOrder("selfplay", b"\x80", NIM, item_units=2, takes_best=True, experiment=name, loop=loop)
         train = replace(play, work_type="training", games=4, window=1, window_games=window_games)
         order = EndlessOrder(play, train, b"\x80", b"\x80", 2, lead_games)
-        self.queue.done(
-            ops.StartLoop(loop, b"\x80", order, generations.newest(self.tables, datasets.joined(NIM, name)))
-        )
+        self.queue.done(ops.StartLoop(loop, b"\x80", order, generations.newest(self.tables, RunKey.join(NIM, name))))
 
 
 @pytest.fixture

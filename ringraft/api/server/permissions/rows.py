@@ -16,13 +16,14 @@ from ringraft.api.server.permissions.items import (
 )
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
+from ringraft.run_key import RunKey
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.lock import FLEET_LOCK
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes
-from ringraft.state.training.datasets import joined, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.state.training.decide.promotion import PLAN_TYPE, promotion_of
@@ -112,7 +113,7 @@ def _recover_loop(tables: Tables, op: ops.RecoverLoop) -> Iterator[Act]:
 
 def _import(tables: Tables, op: ops.ImportGames) -> Iterator[Act]:
     """An import without content only asks how far it has come."""
-    key = joined(op.class_key, op.experiment)
+    key = RunKey.join(op.class_key, op.experiment)
     yield _ADDS_WORK
     if op.best or op.models or op.state:
         detail = f"{len(op.models)} models and {len(op.state)} files of a state into {key}"

@@ -13,12 +13,13 @@ from functools import reduce
 from itertools import islice
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import SEPARATOR, WINDOW_FILES_MAX, games_of, key_of, span_of, trainers_on
+from ringraft.state.training.datasets import WINDOW_FILES_MAX, games_of, key_of, span_of, trainers_on
 from ringraft.state.training.decide.dataset import DATASETS_MAX, with_state
 from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.decide.file import with_models
@@ -100,7 +101,7 @@ def _fork_fault(tables: TrainingTables, op: ops.Fork) -> Rejected | None:
 
 
 def _is_same_variant(key: str, other: str) -> bool:
-    return key.partition(SEPARATOR)[0] == other.partition(SEPARATOR)[0]
+    return RunKey.of(key).variant == RunKey.of(other).variant
 
 
 def _user_of(tables: TrainingTables, key: str, loop_id: str) -> str | None:

@@ -11,21 +11,14 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.commands import Complete
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.datasets import (
-    COUNT_MAX,
-    SEPARATOR,
-    Played,
-    joined,
-    key_of,
-    source_of,
-    trainers_on,
-)
+from ringraft.state.training.datasets import COUNT_MAX, Played, key_of, source_of, trainers_on
 from ringraft.state.training.decide import play
 from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
@@ -228,7 +221,7 @@ def _by_item(tally: TallyRecord) -> list[tuple[bytes, ...]]:
 
 @decides(ops.ImportGames)
 def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) -> Decision | Rejected:
-    key, fault = joined(op.class_key, op.experiment), _import_fault(op)
+    key, fault = RunKey.join(op.class_key, op.experiment), _import_fault(op)
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
     dataset = _opened(tables, key, at)
@@ -313,7 +306,7 @@ def delete(tables: TrainingTables, op: ops.DeleteDataset, at: EntryContext) -> D
     if trainers := trainers_on(tables, op.key):
         fix = "delete their datasets first, or start their loops without games_from"
         return Rejected("conflict", f"{', '.join(trainers[:5])} take their games from {op.key}: {fix}")
-    variant, _, experiment = op.key.partition(SEPARATOR)
+    variant, experiment = RunKey.split(op.key)
     if (holder := tables.indexes.state_holders.get((variant, experiment))) is not None:
         return Rejected("conflict", f"the training {holder} has the state of {op.key}: cancel it first")
     if dataset.opened:

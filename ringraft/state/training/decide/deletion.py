@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Final
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import Done, Op, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of
 from ringraft.state.queue import commands as queue_ops
@@ -21,7 +22,7 @@ from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.schedules import commands as schedule_ops
 from ringraft.state.training import commands as ops
 from ringraft.state.training import deletions, generations, loops
-from ringraft.state.training.datasets import SEPARATOR, joined, key_of, source_of, trainers_on
+from ringraft.state.training.datasets import key_of, source_of, trainers_on
 from ringraft.state.training.decide import branch, cost, dataset, game, play
 from ringraft.state.training.records import (
     CANCELLED,
@@ -142,7 +143,7 @@ def _other_users(tables: TrainingTables, keys: Collection[str], training: Collec
 
 
 def _unfinished_ids(tables: TrainingTables, key: str) -> Collection[str]:
-    variant, _, name = key.partition(SEPARATOR)
+    variant, name = RunKey.split(key)
     return tables.indexes.run_items.get((variant, name), ())
 
 
@@ -195,7 +196,7 @@ def _runs_in(tables: TrainingTables, op: Op) -> Sequence[str]:
         case ops.ControlLoop() | ops.ChangeLoop() | ops.RecoverLoop() if op.loop_id in tables.loops:
             return [tables.loops[op.loop_id].key]
         case ops.ImportGames():
-            return [joined(op.class_key, op.experiment)]
+            return [RunKey.join(op.class_key, op.experiment)]
         case ops.PromoteModel():
             return [op.class_key]
         case ops.RollBack():
@@ -309,8 +310,8 @@ def _without_own_records(tables: TrainingTables, key: str) -> Records:
     if key in tables.configs and tables.configs[key].promotions:
         names.append(("config", key))
     # A variant's record without a promotion belongs to all of its runs.
-    variant = deletions.variant_of(key)
-    if not any(deletions.variant_of(other) == variant for other in deletions.all_runs(tables) - {key}):
+    variant = RunKey.of(key).variant
+    if not any(RunKey.of(other).variant == variant for other in deletions.all_runs(tables) - {key}):
         names.append(("config", variant))
     return _removing(tables, names) | _without_names(tables, key)
 
@@ -321,7 +322,7 @@ def _loops_of(tables: TrainingTables, key: str) -> list[str]:
 
 def _without_names(tables: TrainingTables, key: str) -> Records:
     """Drop the names of the models that only this run has."""
-    variant = deletions.variant_of(key)
+    variant = RunKey.of(key).variant
     record = tables.agent_names.get(variant)
     if record is None:
         return {}
@@ -371,7 +372,7 @@ def _with_deleted_run(tables: TrainingTables, deletion: DeletionRecord, key: str
         first_models=tuple(dict.fromkeys((*before.first_models, *first)))[-MODELS_MAX:],
         loops=(*earlier_loops, *own_loops)[-LOOPS_MAX:],
         repeated_loops=repeated_loops[-LOOPS_MAX:],
-        game_wall_ms=wall_ms if deletion.game and SEPARATOR not in key else before.game_wall_ms,
+        game_wall_ms=wall_ms if deletion.game and not RunKey.has_name(key) else before.game_wall_ms,
     )
     records: Records = {("deleted_run", key): record}
     if key not in tables.deleted_runs and len(tables.deleted_runs) >= DELETED_RUNS_MAX:

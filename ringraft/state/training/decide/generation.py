@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.legacy.kept_states import worth_keeping
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked_map
@@ -14,7 +15,7 @@ from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, lag, loops
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import SEPARATOR, USABLE_SINCE, key_of, span_of
+from ringraft.state.training.datasets import USABLE_SINCE, key_of, span_of
 from ringraft.state.training.decide import play
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import GENERATIONS_SINCE
@@ -187,7 +188,7 @@ def _origin_of(tables: TrainingTables, key: str, model: bytes) -> tuple[str, int
     """(key, generation, model) of a model that this key or another of its variant has; else its generation is 0."""
     if not model or (key, model) in tables.indexes.model_generations:
         return key, generations.number_of(tables, key, model), model
-    variant = key.partition(SEPARATOR)[0]
+    variant = RunKey.of(key).variant
     owner = generations.first_owner(tables, generations.runs_of(tables, variant), model) or key
     return owner, generations.number_of(tables, owner, model), model
 

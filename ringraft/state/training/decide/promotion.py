@@ -12,12 +12,13 @@ from typing import Any
 
 import msgpack
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import unpacked
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training.datasets import DATASETS_SINCE, SEPARATOR, key_of
+from ringraft.state.training.datasets import DATASETS_SINCE, key_of
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.records import ConfigRecord, TrainingTables
@@ -127,7 +128,7 @@ def promote_in(
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
     if bool(known.model) != bool(model):
-        records |= _without_speeds(tables, class_key.partition(SEPARATOR)[0])
+        records |= _without_speeds(tables, RunKey.of(class_key).variant)
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
     return Decision(answer, events=events, records=records)

@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from ringraft.run_key import RunKey
 from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations
-from ringraft.state.training.datasets import SEPARATOR, key_of, pages_of, source_of, span_of, unlisted
+from ringraft.state.training.datasets import key_of, pages_of, source_of, span_of, unlisted
 from ringraft.state.training.decide.choice import Choice
 from ringraft.state.training.decide.dataset import with_state
 from ringraft.state.training.decide.exclusion import with_rules
@@ -210,7 +211,7 @@ def rules_for_copy(tables: TrainingTables, key: str, number: int | None = None) 
 
 def _without_fresh_games(tables: TrainingTables, key: str) -> Records:
     """The next training waits for games of the restored model, because the new ones so far are excluded."""
-    names = tables.indexes.rules.get(key.partition(SEPARATOR)[0], ())
+    names = tables.indexes.rules.get(RunKey.of(key).variant, ())
     own = (name for name in names if key_of(tables.campaigns[name].order) == key)
     return {("tally", name): replace(tables.tallies[name], fresh=0, taken=0) for name in own}
 

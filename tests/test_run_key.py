@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.base.run_name import RunName
+from ringraft.run_key import RunKey
 
 
 @pytest.mark.parametrize(
@@ -10,11 +10,11 @@ from ringraft.base.run_name import RunName
     [("go", "go", None), ("go_2p:big", "go_2p:big", None), ("go:big@40", "go:big", 40), ("go:-@0", "go", 0)],
 )
 def test_a_name_has_a_run_and_perhaps_a_generation(text, run, generation):
-    name = RunName.parse(text)
-    assert (name.run, name.generation, RunName.parse(str(name))) == (run, generation, name)
+    name = RunKey.parse(text)
+    assert (name.run, name.generation, RunKey.parse(str(name))) == (run, generation, name)
 
 
 @pytest.mark.parametrize("text", ["", "..", "@3", "go:", "go@", "go@best", "go@-1", "go@3:big", "go@" + "9" * 10])
 def test_another_text_is_refused_with_the_form(text):
     with pytest.raises(ValueError, match=r"GAME\[:NAME\]\[@N\]"):
-        RunName.parse(text)
+        RunKey.parse(text)
