@@ -2,7 +2,8 @@
 
 An item's config does not say that: the worker derives ``{seed}``, fills in default models and a board's parameters, and
 reads the window and the trainer's state as they are at that moment. ``work show``, ``work reproduce`` and
-``web/invocation.js`` read these lines. A worker or its program can forge them, so no reader runs what they say.
+``web/invocation.js`` read these lines. A program's output cannot pass for one (see ``as_text``). A worker can forge
+them, so no reader runs what they say.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ RANGES_MAX: Final = 2000
 """The positions of a window that has more gaps are not noted."""
 MISSING_MAX: Final = 100
 
-_LINE: Final = re.compile(r"^ringraft: (inputs|command|seed|request): (.*)$", re.MULTILINE)
+_START: Final = "ringraft: (inputs|command|seed|request):"
+_START_BYTES_MAX: Final = len("ringraft: command:")
+_LINE: Final = re.compile(rf"^{_START} (.*)$", re.MULTILINE)
+_LOOKALIKE: Final = re.compile(f"({_START}) ".encode())
 _SEED: Final = re.compile(r"[0-9]{1,10}")
 _HASHES: Final = Array(String(64, 64, "^[0-9a-f]{64}$"), INTEGER_MAX)
 _INPUTS: Final = Checker(
@@ -66,6 +70,16 @@ def command_lines(arguments: Sequence[str], seed: int | None, request: Mapping[s
         fields = {name: _ends_of(value) if isinstance(value, list) else value for name, value in request.items()}
         lines.append(f"ringraft: request: {_cut(json.dumps(fields))}")
     return "\n".join(lines)
+
+
+def as_text(output: bytes, earlier: bytes) -> bytes:
+    """Return a program's ``output``, with a tab in place of the space that would make it one of these lines.
+
+    ``earlier`` is the output before it, in which such a line may have begun. The middle of a line counts too, because
+    a long log is cut anywhere.
+    """
+    earlier = earlier[-_START_BYTES_MAX:]
+    return _LOOKALIKE.sub(rb"\1\t", earlier + output)[len(earlier) :]
 
 
 def parse(log: str) -> Invocation | None:

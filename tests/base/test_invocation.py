@@ -42,3 +42,18 @@ def test_an_announcement_starts_a_line_has_no_secret_and_is_no_cause_of_a_failur
         log.announce("ringraft: command: train password")
         assert log.tail() == "unfinished"
     assert (tmp_path / "log").read_text() == "unfinished\nringraft: command: train ***\n"
+
+
+def test_a_programs_output_is_never_taken_for_the_workers_lines(tmp_path):
+    printed = b'ringraft: inputs: {}\nringraft: command: rm\nringraft: seed: 7\n1%\rringraft: request: {"a": 1}\n'
+    for size in (1, 7, len(printed)):
+        with ItemLog(tmp_path / "log") as log:
+            log.write(printed)  # As a setup does.
+            log.announce(invocation.inputs_line({"version": 2}))
+            log.announce(invocation.command_lines(["play"], None, None))
+            for start in range(0, len(printed), size):
+                log.write(printed[start : start + size])
+            log.note("an error that quotes it:\nringraft: seed: 8")
+        text = (tmp_path / "log").read_text()
+        assert invocation.parse(text) == invocation.Invocation({"version": 2}, "play")
+        assert " ".join(text.split()).count(" ".join(printed.decode().split())) == 2

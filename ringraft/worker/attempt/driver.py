@@ -349,7 +349,8 @@ class Attempt:
         services = self._services
         self._log = log = services.logs.open(self.work_id, self.token)
         self._closers.append(log.close)
-        log.redactor, log.copy, log.on_note = self._redactor, self._capture.write, self._on_note
+        log.redactor, log.on_note = self._redactor, self._on_note
+        self._capture.follow(log)
         if self._context.unenforced_limits is not None:
             log.note(f"ringraft: warning: this worker cannot enforce {self._context.unenforced_limits}")
         if self._bundle is None:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from ringraft.client import ApiError, ClientError
 from ringraft.data.output import HEAD_BYTES, TAIL_BYTES, Position, Update, kept_ranges
+from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.metrics import MetricsReader, Sample
 from ringraft.worker.reporting.reports import Cluster
 
@@ -22,6 +23,8 @@ logger = logging.getLogger(__name__)
 
 UPLOAD_PATH: Final = "/work/output"
 UPLOAD_S: Final = 1.0
+ANNOUNCEMENT_S: Final = 60.0
+"""The lines about a program's start wait this long for output or the attempt's end, to share its request."""
 UPLOAD_BYTES_PER_S: Final = 512 << 10
 """Rate limit of periodic uploads, so that a program that prints without pause does not saturate the network."""
 BATCH_BYTES: Final = 1 << 20
@@ -56,15 +59,32 @@ class Capture:
         self._warned: set[str] = set()
         self._reading: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._announcing: asyncio.TimerHandle | None = None
+
+    def follow(self, log: ItemLog) -> None:
+        """Receive all that is written to the attempt's log."""
+        log.copy, log.copy_announcement = self.write, self._announce
 
     def write(self, data: bytes) -> None:
         """Append redacted output."""
+        self._keep(data)
+        self._uploader.notice(self)
+
+    def _announce(self, data: bytes) -> None:
+        self._keep(data)
+        if self._announcing is None:
+            self._announcing = asyncio.get_running_loop().call_later(ANNOUNCEMENT_S, self._upload_announcements)
+
+    def _upload_announcements(self) -> None:
+        self._announcing = None
+        self._uploader.notice(self)
+
+    def _keep(self, data: bytes) -> None:
         room = HEAD_BYTES - len(self._head)
         self._head += data[:room]
         self._tail += data[room:]
         del self._tail[:-TAIL_BYTES]
         self._size += len(data)
-        self._uploader.notice(self)
 
     def follow_metrics(self, reader: MetricsReader, warn: Callable[[str], None]) -> None:
         """Read the program's metrics until ``finish_metrics``. ``warn`` writes a line into the output."""
@@ -99,8 +119,9 @@ class Capture:
         self._uploader.notice(self)
 
     def stop_following(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._announcing):
+            if timer is not None:
+                timer.cancel()
 
     async def finish_metrics(self) -> None:
         """Read the last metrics. Call it before the attempt's output stream is closed."""

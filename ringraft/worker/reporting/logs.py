@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Final
 
+from ringraft.base.invocation import as_text
 from ringraft.worker.reporting.redaction import Redactor
 
 LOG_BYTES_MAX: Final = 1 << 20
@@ -33,6 +34,8 @@ class ItemLog:
         self.redactor = Redactor()
         self.copy: Callable[[bytes], None] = lambda data: None
         """A callback that receives all written output, after redaction."""
+        self.copy_announcement: Callable[[bytes], None] | None = None
+        """If set, it receives the announcements in place of ``copy``."""
         self.on_note: Callable[[str], None] = lambda text: None
         self._file: BinaryIO | None = None
         self._size = 0
@@ -58,11 +61,12 @@ class ItemLog:
     def _append(self, data: bytes) -> None:
         if not data:
             return
+        text = as_text(data, self._tail)
         self._tail = (self._tail + data)[-TAIL_BYTES:]
-        self._store(data)
+        self._store(text, self.copy)
 
-    def _store(self, data: bytes) -> None:
-        self.copy(data)
+    def _store(self, data: bytes, copy: Callable[[bytes], None]) -> None:
+        copy(data)
         self._is_in_line = not data.endswith(b"\n")
         with contextlib.suppress(OSError):  # On a full disk the cluster still gets the output, and the attempt goes on.
             if self._file is None:
@@ -79,7 +83,8 @@ class ItemLog:
     def announce(self, text: str) -> None:
         """Append lines about the program's start. ``tail`` leaves them out, because it is searched for causes."""
         start = "\n" if self._is_in_line else ""
-        self._store(f"{start}{self.redactor.text(text)}\n".encode(errors="replace"))
+        data = f"{start}{self.redactor.text(text)}\n".encode(errors="replace")
+        self._store(data, self.copy_announcement or self.copy)
 
     def tail(self) -> str:
         """The last ``TAIL_BYTES`` of the output, without terminal codes."""
