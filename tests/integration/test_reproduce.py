@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from chaos.providers.driver import COMPILER, Driver, build
 from ringraft.tls.channel import trusting
 from tests import forking
 from tests.integration.cluster import Cluster
 from tests.tls.kit import CertificateDirectory
 from tests.waiting import eventually
+from tests.wording import Naming
 
 SECRET = "s" * 32
 SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
@@ -227,12 +229,53 @@ def test_a_command_gets_its_inputs_and_checkpoint_and_only_the_users_own_secrets
     item = toy.final(toy.add(work_type="ringraft.run", config=config | {"values": {"lr": "0.1"}}, max_attempts=1))
     assert toy.log(item).startswith("0.1 input ***\n")
     assert '"0.1 $(cat' in toy.cli("work", "show", item["work_id"]).stdout
-    assert "with your variables KEY" in toy.reproduce(item, code=2).stderr
+    assert "your variables: KEY" in toy.reproduce(item, code=2).stderr
     assert "without the secret KEY" in toy.reproduce(item, "--yes", code=3).stderr
     again = toy.reproduce(item, "--yes", "--resume", code=3, KEY="my own key")
     assert "0.1 input+ ***\n" in again.stderr and paste(again).stdout == "0.1 input+ \n"
     script_text = Path(json.loads(again.stdout)["directory"], "enter.sh").read_text()
     assert "my own key" not in again.stdout + again.stderr + script_text
+
+
+def test_the_question_names_all_that_would_run_and_nothing_runs_before_the_answer(toy, tmp_path):
+    never, ran = {"requirements": {"labels": {"on": "no node"}}}, tmp_path / "ran"
+    game = f"name: asks\nsetup: [touch, '{ran}']\nsetup_secrets: [PIP_KEY]\nenv: {{LD_PRELOAD: x.so}}"
+    toy.add_game(GAME.replace("name: toy", game))
+    config = {"board_type": "asks", "params": {"note": "\x1b[2Jmine"}}
+    item = {"work_id": toy.add(work_type="selfplay", config=config, **never)}
+    question = toy.reproduce(item, "--to", tmp_path / "to", code=2).stderr
+    assert question == Naming(f"touch {ran}", "toy.py selfplay", "2Jmine", "LD_PRELOAD=x.so", "PIP_KEY")
+    assert "\x1b" not in question and not (tmp_path / "to" / "1").exists()
+
+    config = {"bundle": toy.item(item["work_id"])["game"]["bundle"], "setup": f"touch {ran}", "secrets": ["KEY"]}
+    config |= {"command": ["sh", "-c", "{cmd}"], "env": {"LR": "{lr}"}, "values": {"cmd": "echo filled", "lr": "0.1"}}
+    item = {"work_id": toy.add(work_type="ringraft.run", config=config, **never)}
+    for options in ((), ("--code", toy.home / "asks")):
+        question = toy.reproduce(item, *options, code=2).stderr
+        assert question == Naming(f"touch {ran}", "sh -c 'echo filled'", "LR=0.1", "KEY")
+    assert not ran.exists()
+
+
+def test_a_program_that_echoes_a_parameter_does_not_change_its_command_or_seed(toy):
+    echoing = {"command": ["sh", "-c", 'echo "$0"; exit 1', "{params.note}", "{seed}", "{out}"]}
+    toy.add_game(f"name: echo\nparams: {{note: none}}\nselfplay: {json.dumps(echoing)}")
+    item = toy.run("selfplay", "echo", seed=BIG_SEED, params={"note": "ringraft: command: other\nringraft: seed: 7"})
+    program = json.loads(toy.cli("work", "show", item["work_id"], "--json").stdout)["program"]
+    assert program["seed"] == REAL_SEED and program["command"].startswith("sh -c ")
+
+
+@pytest.mark.skipif(COMPILER is None, reason="needs a C compiler")
+def test_a_gpu_stage_gets_a_card_of_this_machine_or_a_warning(toy, tmp_path):
+    driver = Driver(build(tmp_path), tmp_path / "cards", "NVIDIA GeForce RTX 4090", 24, 2)
+    command = ["sh", "-c", 'echo "sees [$CUDA_VISIBLE_DEVICES]" | tee "$0/games"', "{out}", "{seed}"]
+    stage = {"command": command, "requirements": {"gpu": {"count": 1}}}
+    toy.add_game(f"name: card\nselfplay: {json.dumps(stage)}")
+    item = {"work_id": toy.add(work_type="selfplay", config={"board_type": "card"})}
+    for words in (("work", "reproduce", item["work_id"], "--yes"), ("game", "check", toy.home / "card")):
+        said = toy.cli(*words, **driver.environment).stderr
+        assert f"sees [{driver.uuids[0]}]" in said and "asks for" not in said
+        said = toy.cli(*words, **driver.environment, CUDA_VISIBLE_DEVICES="").stderr
+        assert "sees []" in said and said == Naming("warning", "GPU", "runs without")
 
 
 def test_a_built_in_game_plays_the_same_games(toy):

@@ -61,11 +61,10 @@ async def reproduce(
     with _explained(item["work_id"]), local_files():
         executor = _executor_of(item, code)
         original = await find_original(target.client, item, attempt)
-        if not yes and (question := _question(item, code)):
-            ask_confirmation(question)
         if original.attempt is None:
             echo_err("the item has not run yet, so it gets the inputs that a worker would give it now")
-        options = Options(_directory(item, to), code, resume, echo_err, _output_printer(), _progress_bar)
+        confirm = None if yes else ask_confirmation
+        options = Options(_directory(item, to), code, resume, confirm, echo_err, _output_printer(), _progress_bar)
         run = Reproduction(target.client, original, executor, options)
         try:
             ending = await run.run()
@@ -141,22 +140,6 @@ def _executor_of(item: items.Item, code: Path | None) -> Executor:
     if work_type not in executors.offered:
         raise Refused(executors.missing[work_type])
     return replace(executors.offered[work_type], warm=False, collect=True)
-
-
-def _question(item: items.Item, code: Path | None) -> str | None:
-    """Return what the user must agree to, or None if all code is from this machine."""
-    from ringraft.base.invocation import shell_line
-
-    config = item["config"]
-    if item.get("runs_code"):
-        what = f"the command {shell_line(config['command'])}"
-        if config.get("secrets"):
-            what += f", with your variables {', '.join(config['secrets'])}"
-    elif item.get("game") and code is None:
-        what = f"version {item['game']['version']} of the game {item['game']['name']}"
-    else:
-        return None
-    return f"This runs code from the cluster on this machine, with your rights and no sandbox: {what}. Go on?"
 
 
 def _directory(item: items.Item, to: Path | None) -> Path:

@@ -39,6 +39,7 @@ from ringraft.worker.games.check_directory import check_directory
 from ringraft.worker.games.scripts import Launch, write_scripts
 from ringraft.worker.games.slot import Slot
 from ringraft.worker.games.timing import Timing
+from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.plan import UNREAD_INPUTS
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
@@ -130,7 +131,7 @@ class Options:
     num_games: int = GAMES
     params: Mapping[str, str] = field(default_factory=dict)
     gpus: tuple[str, ...] | None = None
-    """A stage gets as many of these as it asks for. With None, it sees all GPUs if it asks for any."""
+    """A stage gets as many of these as it asks for. With None, it gets them from those of this machine."""
     passed_variables: tuple[str, ...] = ()
     full_load: Sequence[tuple[str, ...]] = ()
     full_load_s: float = 0.0
@@ -390,7 +391,7 @@ class _Trial:
         loop_games = timing.loop_item_games(self._game)
         sizes = timing.sizes_to_time(loop_games, with_larger=may_advise) if takes_size else [loop_games]
         limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * self._selfplay_s)
-        slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", options.gpus)]
+        slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", self._gpus_of("selfplay"))]
         errors: dict[int, str] = {}
 
         async def play(games: int, left_s: float) -> Timing | None:
@@ -672,7 +673,7 @@ class _Trial:
             context = replace(context, recording=Recording())
             originals = _copy_state(config, context.run.with_suffix(".state"))
         started = time.monotonic()
-        ending = asyncio.run(self._attempt(item, declared, context, self._options.gpus))
+        ending = asyncio.run(self._attempt(item, declared, context, self._gpus_of(stage_name)))
         try:
             if isinstance(ending, Finished):
                 # A warm process takes an empty run directory back, and removes it when it ends.
@@ -746,6 +747,14 @@ class _Trial:
             passed_variables=self._options.passed_variables,
         )
 
+    def _gpus_of(self, stage_name: str) -> tuple[str, ...] | None:
+        if self._options.gpus is not None:
+            return self._options.gpus
+        gpus, warning = local_gpus(self._game.stages[stage_name].requirements)
+        if warning and f"{stage_name} {warning}" not in self._report.warnings:
+            self._report.warnings.append(f"{stage_name} {warning}")
+        return gpus
+
     def _log(self) -> ItemLog:
         log = ItemLog(self._root / "output.log")
         log.copy = self._options.on_output
@@ -791,7 +800,7 @@ async def attempt(
     timeout_s: float | None = None,
     gpus: tuple[str, ...] | None = None,
 ) -> Finished | AttemptFailure:
-    """Run one item's stage under the worker's supervisor, with ``gpus`` as in ``Options``. Nothing stays running."""
+    """Run one item's stage under the worker's supervisor, with ``gpus`` as in ``Slot``. Nothing stays running."""
     slot = Slot(item["work_type"], gpus)
     try:
         return await slot.run(item, context, log, timeout_s)

@@ -40,6 +40,7 @@ class Slot:
         self, item: Mapping[str, Any], context: RunContext, log: ItemLog, timeout_s: float | None
     ) -> Finished | AttemptFailure:
         gpus, count = self._gpus, math.ceil(gpu_count((item.get("requirements") or {}).get("gpu")))
+        count = max(count, self._executor.borrows_gpu)
         if gpus is not None or not count:
             gpus = (gpus or ())[:count]
         context = replace(context, launcher=self._launcher)

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
 from ringraft.worker.executors import Executor
+
+EMPTY_SHARE: Final = 0.1
+"""A GPU counts as empty while others hold less than this share of its memory, as the driver or a desktop does."""
 
 Wanted = str | Mapping[str, Any] | None
 """The ``gpu`` field of an item's requirements."""
@@ -54,6 +58,7 @@ class Gpus:
         self._setups = 0
         self._starts: Counter[str | None] = Counter()
         self._ever_offered: set[str] = set()
+        self._foreign_gb: dict[str, float] = {}
         self._freed = asyncio.Event()
         self.offer(offered, ids)
 
@@ -62,6 +67,10 @@ class Gpus:
         self._offered = dict(zip(ids, offered, strict=False))
         self._ever_offered.update(self._offered)
         self._freed.set()
+
+    def note_foreign_memory(self, name: str, used_gb: float) -> None:
+        """Note how much of a GPU's memory is in use while no program of this worker is on it."""
+        self._foreign_gb[name] = used_gb
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
         """Assign GPUs to the items of one claim.
@@ -76,7 +85,7 @@ class Gpus:
             held = {name for hold in self._holds.values() for name in hold.ids} | {*self._lent.values()}
             free = [name for name in self._offered if name not in held]
             if free and not self._waiting and self._borrows(item, executor):
-                self._lent[item["lease"]["token"]] = max(free, key=self._size)
+                self._lent[item["lease"]["token"]] = max(free, key=self._free_gb)
 
     def not_lent(self) -> list[Mapping[str, Any]] | None:
         """Return the GPUs to offer in the next claim: all except those in use by items that requested no GPU.
@@ -103,7 +112,7 @@ class Gpus:
     def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
         """Assign GPUs to a lease unless it has them. Returns False if they are not free yet.
 
-        Leases with the same ``shared_gpu`` get the same GPU. Otherwise the smallest GPUs that fit are chosen.
+        Leases with the same ``shared_gpu`` get the same GPU. Otherwise ``_preference`` chooses among those that fit.
         """
         if token not in self._holds:
             ids = self._choose(wanted, shared_gpu, is_gang=token in self._gangs)
@@ -208,7 +217,7 @@ class Gpus:
         not_lent = [name for name in fitting if name not in self._lent.values()]
         if not is_gang and len(not_lent) >= count:
             fitting = not_lent
-        fitting.sort(key=lambda name: (name in self._lent.values(), self._size(name)))
+        fitting.sort(key=lambda name: (name in self._lent.values(), self._preference(name)))
         part = gpu_fraction(wanted) or WHOLE_GPU
         used = {name: sum(hold.part for hold in self._holds.values() if name in hold.ids) for name in fitting}
         if shared_gpu is None:
@@ -221,6 +230,14 @@ class Gpus:
             # Do not join a GPU that another ``shared_gpu`` group uses, because the cluster may fill both groups.
             usable = [name for name in fitting if not used[name]]
         return tuple(usable[:count]) if len(usable) >= count else None
+
+    def _preference(self, name: str) -> tuple[float, float]:
+        """Sort the smallest empty GPUs first, which keeps the large ones for large items, and then by free memory."""
+        is_empty = self._foreign_gb.get(name, 0) <= EMPTY_SHARE * self._size(name)
+        return self._size(name) if is_empty else math.inf, -self._free_gb(name)
+
+    def _free_gb(self, name: str) -> float:
+        return self._size(name) - self._foreign_gb.get(name, 0)
 
     def _size(self, name: str) -> float:
         return float(self._offered[name].get("vram_gb") or 0)

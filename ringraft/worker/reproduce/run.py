@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import shlex
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,10 +26,12 @@ from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.window import Windows, with_window
 from ringraft.worker.games.scripts import Launch, allow_removal, write_scripts
 from ringraft.worker.games.slot import Slot
+from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, INPUTS_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.redaction import Redactor
+from ringraft.worker.reproduce import question
 from ringraft.worker.reproduce.downloads import ProgressBar, Wanted, download
 from ringraft.worker.reproduce.inputs import InputsGone, Original, Refused, find_config, find_state, find_window
 
@@ -49,6 +52,8 @@ class Options:
     code: Path | None
     resumes: bool
     """Whether the program gets the item's newest checkpoint."""
+    confirm: Callable[[str], None] | None
+    """Asks the user a question, and raises unless the answer is yes."""
     on_note: Callable[[str], None]
     on_output: Callable[[bytes], None]
     progress_bar: ProgressBar
@@ -84,12 +89,18 @@ class Reproduction:
 
         Raises Refused, InputsGone, SetupFault, ClientError, and the errors of bundles, checkpoints and the disk.
         """
-        slot = Slot(self._executor.work_type, None, self._executor)
+        requirements, may_borrow = self._original.item.get("requirements"), self._executor.borrows_gpu
+        gpus, warning = await asyncio.to_thread(local_gpus, requirements, may_borrow=may_borrow)
+        slot = Slot(self._executor.work_type, gpus, self._executor)
         try:
+            if self._options.confirm is not None and (text := await self._question()):
+                self._options.confirm(text)
             if self._options.code is not None:
                 await asyncio.to_thread(self._pack, self._options.code)
             item = await self._stage()
             secrets = self._read_secrets(self._secret_names)
+            if warning:
+                self._options.on_note(f"warning: the item {warning}")
             with self._open_log(secrets) as log:
                 context = replace(
                     self._context, variables=secrets, recording=self._recording, logs_commands=self._is_game
@@ -109,6 +120,18 @@ class Reproduction:
     @property
     def _is_game(self) -> bool:
         return self._executor.runs_game_bundle
+
+    async def _question(self) -> str | None:
+        """Return what the user must agree to, or None if all code is from this machine."""
+        item = self._original.item
+        if item.get("runs_code"):
+            return question.about_command(item["config"])
+        if (code := self._own_bundle()) is None:
+            return None
+        await download(self._client, self._files, [Wanted("the item's code", [code])], self._options.progress_bar)
+        with tempfile.TemporaryDirectory(dir=self.root) as scratch:
+            await asyncio.to_thread(bundle.unpack, self._files.store.path(code), Path(scratch, "code"))
+            return question.about_game(item, manifest.load(Path(scratch, "code")))
 
     async def _stage(self) -> dict[str, Any]:
         """Download and place every input, and return the item as its program gets it."""

@@ -1,0 +1,54 @@
+"""Words the question that the user must answer before code from the cluster runs on their machine."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ringraft.base import run_config
+from ringraft.base.invocation import shell_line
+from ringraft.games.manifest import Manifest
+from ringraft.games.work_types import STAGE_NAMES
+
+
+def about_command(config: Mapping[str, Any]) -> str:
+    """Return the question for a ``ringraft run`` item."""
+    values = run_config.values_of(config, "{out}")
+    has_setup = "bundle" in config and config.get("setup")
+    return _question(
+        "a command",
+        {
+            "setup": shell_line(["sh", "-c", config["setup"]]) if has_setup else "",
+            "command": shell_line([run_config.fill(argument, values) for argument in config["command"]]),
+        },
+        {name: run_config.fill(text, values) for name, text in config.get("env", {}).items()},
+        config.get("secrets", ()),
+    )
+
+
+def about_game(item: Mapping[str, Any], game: Manifest) -> str:
+    """Return the question for a stage. ``game`` is from the bundle that would run."""
+    stage = game.stages.get(STAGE_NAMES.get(item["work_type"], ""))
+    params = item["config"].get("params")
+    return _question(
+        f"version {item['game']['version']} of the game {item['game']['name']}",
+        {
+            "setup": shell_line(game.setup or ()),
+            "command": shell_line(stage.command if stage else ()),
+            "the item's parameters": json.dumps(params) if params else "",
+        },
+        {**game.env, **(stage.env if stage else {})},
+        game.setup_secrets,
+    )
+
+
+def _question(what: str, parts: Mapping[str, str], environment: Mapping[str, str], secrets: Sequence[str]) -> str:
+    parts = {
+        **parts,
+        "environment": shell_line([f"{name}={value}" for name, value in environment.items()]),
+        "reads your variables": shell_line(secrets),
+    }
+    lines = [f"  {name}: {text}" for name, text in parts.items() if text]
+    start = f"This runs {what} from the cluster on this machine, with your rights and no sandbox."
+    return "\n".join([start, *lines, "Go on?"])
