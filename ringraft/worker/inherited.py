@@ -26,7 +26,9 @@ INHERITED: Final = frozenset({
     "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
 })  # fmt: skip
 """The worker's variables that programs inherit. This is an allow-list, because any other may hold a credential."""
-INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
+INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_", "XLA_", "JAX_", "TF_")
+TERRAFORM_PREFIXES: Final = ("TF_VAR_", "TF_TOKEN", "TF_API_", "TF_HTTP_", "TF_CLI_", "TF_CLOUD_", "TF_ENCRYPTION")
+"""Terraform shares TensorFlow's prefix, and these of its variables may hold credentials."""
 INSTALLER: Final = frozenset({
     "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY",
     "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO",
@@ -43,10 +45,12 @@ def inherited(passed: Collection[str] = ()) -> dict[str, str]:
     return {
         name: value
         for name, value in inherited_environment().items()
-        if (name in INHERITED or name in passed or name.startswith(INHERITED_PREFIXES))
-        and name not in (CUDA, HIP, ROCR)
-        and not name.startswith("RINGRAFT_")
+        if (_is_allowed(name) or name in passed) and name not in (CUDA, HIP, ROCR) and not name.startswith("RINGRAFT_")
     }
+
+
+def _is_allowed(name: str) -> bool:
+    return name in INHERITED or (name.startswith(INHERITED_PREFIXES) and not name.startswith(TERRAFORM_PREFIXES))
 
 
 def launcher_environment() -> dict[str, str]:

@@ -2,8 +2,9 @@
 
 NVIDIA's driver reads ``CUDA_VISIBLE_DEVICES``. AMD's has two layers. ROCr, below every program, shows the cards in
 ``ROCR_VISIBLE_DEVICES`` and numbers them from 0. HIP chooses among those by ``HIP_VISIBLE_DEVICES``, or without it by
-``CUDA_VISIBLE_DEVICES``. Unless Slurm knows the vendor, it puts the same list into ROCr's variable and CUDA's. That
-names the same cards twice, and is not meant as two layers.
+``CUDA_VISIBLE_DEVICES``. An empty list hides all cards, although older releases of HIP ignore it. Unless Slurm knows
+the vendor, it puts the same list into ROCr's variable and CUDA's. That names the same cards twice, and is not meant
+as two layers. Ray refuses to start with ROCr's variable alone, so a program that gets it also gets HIP's.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def given_amd_gpus() -> tuple[str, ...] | None:
     environment = inherited_environment()
     lower, upper = _rocr_entries(environment), _hip_entries(environment)
     if lower is None:
-        cards = upper if environment.get(HIP) else None
+        cards = upper if HIP in environment else None
     elif upper is None:
         cards = lower
     else:
@@ -43,19 +44,24 @@ def given_amd_gpus() -> tuple[str, ...] | None:
 
 def gpu_variables(ids: Sequence[str] | None) -> dict[str, str]:
     """Return the variables that show a program the GPUs with these ids, or with None all that this process sees."""
-    if ids and ids[0].startswith(AMD_PREFIX):
-        # ROCr's variable also binds OpenCL, and PyTorch counts the cards by it.
-        cards = ",".join(name.removeprefix(AMD_PREFIX) for name in ids)
-        return {ROCR: cards, CUDA: ",".join(map(str, range(len(ids))))}
     environment = inherited_environment()
     lists: dict[str, Sequence[str] | None] = {ROCR: _rocr_entries(environment), CUDA: ids}
     if ids is None:
         lists |= {CUDA: _entries(environment, CUDA), HIP: _entries(environment, HIP)}
+    elif ids and ids[0].startswith(AMD_PREFIX):
+        # ROCr's variable also binds OpenCL, and PyTorch counts the cards by it.
+        lists = {ROCR: [name.removeprefix(AMD_PREFIX) for name in ids], CUDA: _numbers(ids)}
+    if (lower := lists[ROCR]) is not None and lists.get(HIP) is None:
+        lists[HIP] = _numbers(lower) if lists[CUDA] is None else lists[CUDA]
     return {name: ",".join(entries) for name, entries in lists.items() if entries is not None}
 
 
+def _numbers(cards: Sequence[str]) -> list[str]:
+    return [str(number) for number in range(len(cards))]
+
+
 def _hip_entries(environment: Mapping[str, str]) -> tuple[str, ...] | None:
-    return _entries(environment, HIP if environment.get(HIP) else CUDA)
+    return _entries(environment, HIP if HIP in environment else CUDA)
 
 
 def _rocr_entries(environment: Mapping[str, str]) -> tuple[str, ...] | None:

@@ -26,6 +26,7 @@ class Card:
     """NVML's return code by query; ``*`` stands for all."""
     percent: int = 40
     watts: int = 60
+    used_gb: int = 1
 
 
 class Nvml:
@@ -46,7 +47,9 @@ class Nvml:
         answers = {
             "Name": lambda card: card.name,
             "UUID": lambda card: card.uuid.encode(),
-            "MemoryInfo": lambda card: SimpleNamespace(total=(card.mib or MIB[card.name]) << 20, used=1 << 30),
+            "MemoryInfo": lambda card: SimpleNamespace(
+                total=(card.mib or MIB[card.name]) << 20, used=card.used_gb << 30
+            ),
             "PciInfo": lambda card: SimpleNamespace(domain=0, bus=card.bus, device=0),
             "UtilizationRates": lambda card: SimpleNamespace(gpu=card.percent),
             "PowerUsage": lambda card: card.watts * 1000,

@@ -146,6 +146,8 @@ class Cards:
 
     async def _check_memory(self, name: str) -> None:
         card = self._cards[name]
+        if (gpu := self._health.detection.gpus.get(name)) is not None and not self._has_program(name):
+            self._gpus.note_foreign_memory(name, gpu.vram_used_gb or 0)
         if not self._is_full(name):
             card.is_filled = card.is_miscounted = False
             return

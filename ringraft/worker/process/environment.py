@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.state.matching import gpu_count
 from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.worker.executors import Executor
 from ringraft.worker.inherited import inherited, search_path
@@ -23,6 +24,11 @@ REPLACEABLE: Final = frozenset(
     {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
 )
 """Defaults that the worker's own value replaces when ``worker.pass_environment`` names them."""
+JAX_FRACTION: Final = "XLA_PYTHON_CLIENT_MEM_FRACTION"
+JAX_NEW_FRACTION: Final = "XLA_CLIENT_MEM_FRACTION"
+"""JAX refuses both names together. The older one is set here: every release reads it, and programs that set it win."""
+JAX_DEFAULT_FRACTION: Final = 0.75
+"""JAX takes this much of a card, so it gets this much of a share. Its CUDA context and kernels need the rest."""
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parents[1] / "pythonpath"
 """A directory for ``PYTHONPATH`` that provides ``ringraft`` but none of the packages installed beside it."""
 
@@ -64,6 +70,28 @@ def environment(
 def _of_worker(launcher: Launcher, passed: tuple[str, ...]) -> tuple[dict[str, str], str]:
     """The inherited variables and ``PATH``. They are read once for each worker, which has one launcher."""
     return inherited(passed), search_path()
+
+
+def with_gpu_share(variables: dict[str, str], wanted: str | Mapping[str, Any] | None) -> dict[str, str]:
+    """Return a program's complete environment, with JAX and TensorFlow kept from taking all of a shared card.
+
+    ``wanted`` is the item's ``gpu`` requirement. What the user has set stays.
+    """
+    if JAX_NEW_FRACTION in variables and JAX_FRACTION in variables:
+        # One of them is the worker's, which gives way to the item's.
+        inherited_name = JAX_NEW_FRACTION if _is_inherited(JAX_NEW_FRACTION, variables) else JAX_FRACTION
+        variables = {name: value for name, value in variables.items() if name != inherited_name}
+    if not 0 < (share := gpu_count(wanted)) < 1:
+        return variables
+    defaults = {"TF_FORCE_GPU_ALLOW_GROWTH": "true"}  # TensorFlow has no variable for a fraction.
+    preallocates = variables.get("XLA_PYTHON_CLIENT_PREALLOCATE") not in ("false", "False", "0")
+    if preallocates and JAX_NEW_FRACTION not in variables:
+        defaults[JAX_FRACTION] = f"{JAX_DEFAULT_FRACTION * share:g}"
+    return defaults | variables
+
+
+def _is_inherited(name: str, variables: Mapping[str, str]) -> bool:
+    return inherited().get(name) == variables[name]
 
 
 def file_variables(context: RunContext) -> dict[str, str]:

@@ -30,7 +30,7 @@ from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Output, Steps
 from ringraft.worker.process import divergence
 from ringraft.worker.process.answers import TOO_LONG, interpret
-from ringraft.worker.process.environment import environment, file_variables, input_variables, traced
+from ringraft.worker.process.environment import environment, file_variables, input_variables, traced, with_gpu_share
 from ringraft.worker.process.fork_server import CANNOT_EXECUTE, CANNOT_START, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import (
@@ -222,13 +222,15 @@ class Program:
         """Return the builder of the environment. Without ``own`` it is for a warm process, and names no item's file."""
 
         def variables(context: RunContext, link: Path | None) -> dict[str, str]:
-            cpus = (self._item.get("requirements") or {}).get("cpus")
-            found = environment(self._executor, context, self._gpus, cpus=cpus, link=link)
+            requirements = self._item.get("requirements") or {}
+            found = environment(self._executor, context, self._gpus, cpus=requirements.get("cpus"), link=link)
             if own is not None:
                 found |= {**file_variables(context), **own}
             elif not self._executor.collect:
                 found["RINGRAFT_OUTPUT_DIR"] = str(context.output)
-            return found if self._command is None else {**found, **self._command.variables}
+            if self._command is not None:
+                found |= self._command.variables
+            return with_gpu_share(found, requirements.get("gpu"))
 
         return variables
 

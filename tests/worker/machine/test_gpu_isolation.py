@@ -15,7 +15,7 @@ from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.runtime import Worker
 from ringraft.worker.visibility import gpu_variables
 from tests.waiting import until
-from tests.worker.fake_nvml import H100, Nvml
+from tests.worker.fake_nvml import H100, RTX_4090, Nvml
 from tests.worker.kit import WORKLOADS, Config
 
 DECLARED = Executor("mine", command=("true",))
@@ -183,13 +183,15 @@ ROCR, HIP, CUDA = "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "CUDA_VISIBLE_D
     ("given", "cards"),
     [
         ({}, [{CUDA: "0"}, {CUDA: "1"}]),
-        ({ROCR: "2"}, [{ROCR: "2", CUDA: "0"}]),
-        ({HIP: "3", CUDA: "1"}, [{ROCR: "3", CUDA: "0"}]),
-        ({ROCR: "4,5,6", HIP: "2,0"}, [{ROCR: "6", CUDA: "0"}, {ROCR: "4", CUDA: "0"}]),
-        ({ROCR: "4,GPU-ab", CUDA: "GPU-ab,2,0"}, [{ROCR: "GPU-ab", CUDA: "0"}]),
+        ({ROCR: "2"}, [{ROCR: "2", HIP: "0", CUDA: "0"}]),
+        ({HIP: "3", CUDA: "1"}, [{ROCR: "3", HIP: "0", CUDA: "0"}]),
+        ({ROCR: "4,5,6", HIP: "2,0"}, [{ROCR: "6", HIP: "0", CUDA: "0"}, {ROCR: "4", HIP: "0", CUDA: "0"}]),
+        ({ROCR: "4,GPU-ab", CUDA: "GPU-ab,2,0"}, [{ROCR: "GPU-ab", HIP: "0", CUDA: "0"}]),
         ({ROCR: "2,3", CUDA: "2,3"}, [{CUDA: "2"}, {CUDA: "3"}]),
-        ({ROCR: "2", HIP: "2"}, [{ROCR: "2", CUDA: "0"}]),
+        ({ROCR: "2", HIP: "2"}, [{ROCR: "2", HIP: "0", CUDA: "0"}]),
         ({ROCR: ""}, []),
+        ({HIP: ""}, []),
+        ({ROCR: "2", HIP: "", CUDA: "0"}, []),
     ],
 )
 def test_amds_variables_choose_the_cards(monkeypatch, given, cards):
@@ -211,5 +213,47 @@ async def test_a_program_runs_on_the_amd_card_of_its_worker(make, cluster, monke
         cluster.add(f"i{done}", "environment", requirements=needs)
         await until(lambda done=done: len(cluster.reports["complete"]) == done)
     leased, unleased = (report["result"]["environment"] for report in cluster.reports["complete"])
-    assert [leased.get(name) for name in (ROCR, HIP, CUDA, "HSA_OVERRIDE_GFX_VERSION")] == ["5", None, "0", "11.0.0"]
+    assert [leased.get(name) for name in (ROCR, HIP, CUDA, "HSA_OVERRIDE_GFX_VERSION")] == ["5", "0", "0", "11.0.0"]
     assert [unleased.get(name) for name in (ROCR, HIP, CUDA)] == ["2,5", "1", None]
+
+
+@pytest.mark.parametrize(
+    ("cards", "chosen"),
+    [
+        ([(RTX_4090, 11), (RTX_4090, 0)], "GPU-b1"),
+        ([(RTX_4090, 2), (RTX_4090, 1)], "GPU-b1"),
+        ([(RTX_4090, 11), (H100, 30)], "GPU-b1"),
+        ([(H100, 0), (RTX_4090, 1)], "GPU-b1"),
+        ([(RTX_4090, 0), (RTX_4090, 0)], "GPU-a0"),
+    ],
+)
+async def test_an_item_gets_the_smallest_empty_card_or_the_most_free_memory(make, cluster, monkeypatch, cards, chosen):
+    nvml = Nvml(monkeypatch)
+    nvml.has(*(name for name, _ in cards))
+    for card, (_, used_gb) in zip(nvml.cards, cards, strict=True):
+        card.used_gb = used_gb
+    await make(Config(WORKLOADS, capabilities={})).start()
+    cluster.add("a", "environment", requirements={"gpu": {"count": 1, "min_vram_gb": 20}})
+    [report] = await until(lambda: cluster.reports["complete"])
+    assert report["result"]["environment"][CUDA] == chosen
+
+
+async def test_the_variables_of_jax_and_tensorflow_pass_and_those_of_terraform_do_not(make, cluster, monkeypatch):
+    Nvml(monkeypatch).has(H100)
+    passed = {"XLA_FLAGS": "--xla_dump_to=x", "JAX_ENABLE_X64": "1", "TF_CPP_MIN_LOG_LEVEL": "2"}
+    for name, value in (passed | {"TF_TOKEN_app_terraform_io": "secret", "TF_VAR_password": "secret"}).items():
+        monkeypatch.setenv(name, value)
+    await make(Config(WORKLOADS, capabilities={})).start()
+    for done, count in enumerate((1, 0.25), 1):
+        cluster.add(f"i{done}", "environment", requirements={"gpu": {"count": count}})
+        await until(lambda done=done: len(cluster.reports["complete"]) == done)
+    whole, quarter = (
+        {
+            name: value
+            for name, value in report["result"]["environment"].items()
+            if name.startswith(("XLA", "JAX", "TF"))
+        }
+        for report in cluster.reports["complete"]
+    )
+    assert whole == passed
+    assert quarter == passed | {"XLA_PYTHON_CLIENT_MEM_FRACTION": "0.1875", "TF_FORCE_GPU_ALLOW_GROWTH": "true"}
