@@ -83,9 +83,10 @@ def unfinished_note(work_ids: list[str]) -> str:
 def downloadable(item: Item) -> Item:
     """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
     if item["state"] != "COMPLETED" and not item.get("partial_artifacts"):
+        hint = f"; for its checkpoint, run ringraft work download {item['work_id']} --checkpoint"
         raise TransferError(
             f"item {item['work_id']} is {item['state']}; only a completed item has artifacts, "
-            "and no failed attempt has left a file"
+            f"and no failed attempt has left a file{hint if item.get('checkpoint') else ''}"
         )
     return item
 

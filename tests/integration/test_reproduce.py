@@ -103,6 +103,7 @@ def toy(tmp_path_factory):
     cluster.headers, cluster.home = {"Authorization": f"Bearer {SECRET}"}, tmp_path_factory.mktemp("a home")
     (cluster.home / "key").write_text("the worker's key")
     settings = ("--set", "worker.allow_code=true", "--set", f"worker.secrets={{KEY: {cluster.home / 'key'}}}")
+    settings += ("--set", "worker.checkpoint_s=1")
     try:
         cluster.start().worker("w1", *vault.flags("w1"), *settings, environment=SECURED)
         cluster.reader = cluster.cli("token", "create", "reader").stdout.strip()
@@ -307,3 +308,26 @@ def test_an_archived_item_of_a_game_with_a_setup_is_repeated(toy):
     again = toy.reproduce(item, "--yes", code=3)
     assert seen(again.stderr) == seen(toy.log(item)) == seen(paste(again).stderr)
     assert seen(again.stderr)[0][-1] == "by the setup\n"
+
+
+def test_the_checkpoint_of_a_running_or_failed_item_is_downloaded(toy, tmp_path):
+    save = "cd $RINGRAFT_CHECKPOINT_DIR; mkdir 7; echo small > 7/step; seq 100000 > 7/large"
+    config = {
+        "command": ["sh", "-c", f"{save}; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 8 > 7/step; exit 1"]
+    }
+    work_id = toy.add(work_type="ringraft.run", config=config, max_attempts=1, group="saving")
+    eventually(lambda: toy.item(work_id).get("checkpoint"))
+    download = ("work", "download", "--checkpoint", "--to", tmp_path / "to")
+    assert "--checkpoint" in toy.cli("work", "download", work_id, code=1).stderr
+    toy.cli(*download, work_id, token=toy.reader)
+    assert (tmp_path / "to/checkpoint/7/step").read_text() == "small\n"
+    assert (tmp_path / "to/checkpoint/7/large").read_text().split()[-1] == "100000"
+    assert [path.name for path in (tmp_path / "to").iterdir()] == ["checkpoint"]
+    assert toy.cli(*download, work_id, code=1).stderr == Naming("exists", "--to")
+
+    (tmp_path / "go").touch()
+    without = toy.add(work_type="ringraft.run", config={"command": ["true"]}, group="saving")
+    assert [toy.final(name)["state"] for name in (work_id, without)] == ["FAILED", "COMPLETED"]
+    report = json.loads(toy.cli(*download, "--group", "saving", "--json").stdout)
+    assert Path(report["items"][0]["path"], "7/step").read_text() == "8\n" and report["without_checkpoint"] == [without]
+    assert toy.cli(*download, without, code=4).stderr == Naming("COMPLETED", "no checkpoint")

@@ -82,9 +82,10 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 @click.option("--group", help="All items of this group, each into DIR/WORK_ID.")
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", metavar="DIR",
               help="The directory to write into. Default: the current one.")  # fmt: skip
+@click.option("--checkpoint", is_flag=True, help="Instead, unpack the newest checkpoint into DIR/checkpoint.")
 @cluster_command
-async def download(target: Target, work_id: str | None, group: str | None, to: Path) -> int:
-    """Download the artifacts of an item or a group.
+async def download(target: Target, work_id: str | None, group: str | None, to: Path, checkpoint: bool) -> int:
+    """Download the artifacts or the checkpoints of an item or a group.
 
     An item that has not completed gives the files that its failed attempts left. They may be unfinished, so the exit
     code is then 1. With --group that is only a warning. Run the command again to resume an interrupted download.
@@ -93,17 +94,25 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     Examples:
       ringraft work download 7f3a --to results
       ringraft work download --group night --to results
+      ringraft work download 7f3a --checkpoint --to rescued
     """
     from ringraft.client import artifacts
 
     if (work_id is None) == (group is None):
         raise click.UsageError("give either one work id or --group")
     if work_id is not None:
-        found = [artifacts.downloadable(await items.read(target.client, work_id))]
+        item = await items.read(target.client, work_id)
+        found = [item if checkpoint else artifacts.downloadable(item)]
     else:
         if note := await artifacts.folded_note(target.client, str(group)):
             echo_err(f"warning: {note}")
         found = await artifacts.group_items(target.client, str(group))
+    if checkpoint:
+        from ringraft.cli.files.checkpoint import download_checkpoints
+
+        with local_files():
+            await download_checkpoints(target.client, found, to, by_item=work_id is None)
+        return ExitCode.OK
     with local_files(), transfer_bar(work_id or str(group)) as progress:
         saved = await artifacts.download(
             target.client, artifacts.plan(found, to, by_item=work_id is None), to, progress
