@@ -32,7 +32,7 @@ def run(tmp_path):
 
     def run(*words):
         command = [shutil.which("bash"), str(tmp_path / ".ci" / "run"), *words]
-        environment = {"PATH": str(tmp_path / "tools"), "HOME": str(tmp_path)}
+        environment = {"PATH": str(tmp_path / "tools"), "HOME": str(tmp_path), "FRAMEWORKS_PYTHON": "python3"}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG_S, check=False)
 
     return run

@@ -78,7 +78,7 @@ TIERS = {
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
         "node/test_libraries.py", "bin",
         "pools/providers/test_slurm.py", "ops", "worker/games/test_check.py", "games/test_examples.py",
-        "worker/games/test_check_trainer.py",
+        "worker/games/test_check_trainer.py", "worker/test_frameworks.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",

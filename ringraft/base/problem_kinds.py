@@ -104,7 +104,7 @@ class Kind(StrEnum):
         "The state refers to [files that no node has](../failures.md#files-are-missing).",
     )
     FILES_UNCHECKED = "files_unchecked", Area.FILES, "A new leader has not checked the files yet."
-    ITEMS_WAITING = "items_waiting", Area.FILES, "Running items wait for a download or an upload."
+    ITEMS_WAITING = "items_waiting", Area.FILES, "Running items wait for a transfer, or to store a checkpoint."
     DISK_FILLING = "disk_filling", Area.FILES, "A voter's [disk will soon be full](../failures.md#disks-fill-up)."
     DISK_SHORT = "disk_short", Area.FILES, "A node has less room than `data.spare_bytes`."
     DISKS_FULL = "disks_full", Area.FILES, "Self-play is paused, because the voters' disks are full."

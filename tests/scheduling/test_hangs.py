@@ -5,6 +5,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from ringraft.base.setup_wait import CHECKPOINT_WAIT
 from ringraft.problems.work import hung_items
 from ringraft.scheduling import hangs
 from ringraft.state import commands as ops
@@ -163,3 +164,12 @@ def test_the_search_for_hangs_reads_no_config_of_an_item_on_time(speeds, monkeyp
         assert not hangs.hung_items(leader.tables, leader.log_ms)
     leader.advance(52)
     assert len(hangs.hung_items(leader.tables, leader.log_ms)) == 1
+
+
+@pytest.mark.parametrize(("reason", "ends"), [("waiting for a file", []), (f"{CHECKPOINT_WAIT}open", ["timeout"])])
+def test_a_program_that_hangs_while_it_saves_is_ended_and_one_that_waits_for_a_file_is_not(reason, ends):
+    leader = measured(a=1, b=1)
+    [lease] = leader.start("a")
+    leader.done(ops.Renew("a", (ops.LeaseRef(*lease, waiting=reason),)))
+    leader.advance(31)
+    assert outcomes(leader, lease) == ends

@@ -11,6 +11,7 @@ import contextlib
 import hashlib
 import heapq
 import os
+import re
 import shutil
 import stat
 import tarfile
@@ -22,14 +23,18 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from ringraft.data.checkpoints import Origin
-from ringraft.data.store import CHUNK_BYTES, Store, open_plain
+from ringraft.data.store import CHUNK_BYTES, NoSuchFile, Store, open_plain
 from ringraft.worker.machine.user import User
 
 ENTRIES_MAX: Final = 100_000
 SEPARATE_FILES_MAX: Final = 255
 SEPARATE_BYTES_MIN: Final = 128 << 10
-TEMPORARY_SUFFIXES: Final = (".tmp", ".part")
+TEMPORARY_SUFFIXES: Final = (".tmp", ".part", ".orbax-checkpoint-tmp")
 """Files and directories with these endings are being written, to be renamed later, and are not stored."""
+APPENDED: Final = re.compile(r"\.log$|(^|/)(events\.out\.tfevents[^/]*|log\.txt)$")
+"""Logs, which only grow. Any start of one is a valid copy."""
+HELD_FILES_MAX: Final = 256
+"""The most files that are kept open while a changing directory is packed. Smaller ones must outlast the packing."""
 STORED_KEY: Final = "ringraft.stored"
 CONTENT_KEY: Final = "ringraft.content"
 PLACE_KEY: Final = "ringraft.directory"
@@ -133,6 +138,13 @@ def scan(directory: Path, kind: Kind = CHECKPOINT, borrowed: Tree | None = None)
     return {name: entry for name, entry in tree.items() if borrowed.get(name) != entry} if borrowed else tree
 
 
+class _Held(NamedTuple):
+    """A directory's open files and the targets of its links, which stay readable when the program removes them."""
+
+    files: Mapping[str, BinaryIO]
+    links: Mapping[str, str]
+
+
 @dataclass(frozen=True, slots=True)
 class Packer:
     """Packs the current content of a checkpoint directory into the content store."""
@@ -145,6 +157,16 @@ class Packer:
     cancelled: threading.Event
     kind: Kind = CHECKPOINT
     borrowed: Tree | None = None
+    held: _Held | None = None
+
+    def pack_changing(self, tree: Tree, before: Packed | None) -> Packed:
+        """Like ``pack``, but the program may meanwhile add, replace and remove files, and append to logs."""
+        regular = (name for name, entry in tree.items() if stat.S_ISREG(entry.mode))
+        largest = heapq.nlargest(HELD_FILES_MAX, regular, key=lambda name: tree[name].size)
+        with contextlib.ExitStack() as stack:
+            files = {name: stack.enter_context(self._open(name)) for name in largest}
+            links = {name: self._link_target(name, entry) for name, entry in tree.items() if stat.S_ISLNK(entry.mode)}
+            return replace(self, held=_Held(files, links)).pack(tree, before)
 
     def pack(self, tree: Tree, before: Packed | None) -> Packed:
         """Store the directory as ``tree`` lists it. Raises Changed, BadCheckpoint, StoreError, OSError."""
@@ -185,16 +207,27 @@ class Packer:
         stored = self.store.put(with_header(), entry.size, name)
         return Separate(entry, content.hexdigest(), stored.sha256)
 
+    def _open(self, name: str) -> contextlib.AbstractContextManager[BinaryIO]:
+        if self.held is not None and name in self.held.files:
+            self.held.files[name].seek(0)
+            return contextlib.nullcontext(self.held.files[name])
+        try:
+            return open_plain(self.directory / name, self.uid)
+        except NoSuchFile as error:
+            if isinstance(error.__cause__, FileNotFoundError):
+                raise Changed from None
+            raise
+
     def _chunks(self, name: str, entry: Entry) -> Iterator[bytes]:
-        if not os.path.lexists(self.directory / name):
-            raise Changed
-        with open_plain(self.directory / name, self.uid) as file:
+        with self._open(name) as file:
             left = entry.size
             while left and not self.cancelled.is_set() and (chunk := file.read(min(left, CHUNK_BYTES))):
                 left -= len(chunk)
                 yield chunk
             now = os.fstat(file.fileno())
-        if left or (now.st_ino, now.st_size, now.st_mtime_ns) != (entry.inode, entry.size, entry.modified_ns):
+        may_grow = self.held is not None and APPENDED.search(name)
+        is_same = may_grow or (now.st_size, now.st_mtime_ns) == (entry.size, entry.modified_ns)
+        if left or now.st_ino != entry.inode or not is_same:
             raise Changed
 
     def _archive(self, tree: Tree, separate: Mapping[str, Separate]) -> Iterator[bytes]:
@@ -209,7 +242,7 @@ class Packer:
             if stat.S_ISDIR(entry.mode):
                 member.type = tarfile.DIRTYPE
             elif stat.S_ISLNK(entry.mode):
-                member.type, member.linkname = tarfile.SYMTYPE, self._link_target(name)
+                member.type, member.linkname = tarfile.SYMTYPE, self._link_target(name, entry)
             elif name in separate:
                 one = separate[name]
                 member.pax_headers = {**member.pax_headers, STORED_KEY: one.stored, CONTENT_KEY: one.content}
@@ -220,16 +253,23 @@ class Packer:
                 yield from self._chunks(name, entry)
                 yield bytes(-member.size % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
-        if scan(self.directory, self.kind, self.borrowed) != tree:
+        if self.held is None and scan(self.directory, self.kind, self.borrowed) != tree:
             raise Changed
 
-    def _link_target(self, name: str) -> str:
+    def _link_target(self, name: str, entry: Entry) -> str:
         """Return a symbolic link's target, made relative if it is inside the checkpoint directory.
 
         An absolute target would break, on a worker with another data directory.
         """
+        if self.held is not None:
+            return self.held.links[name]
         link = self.directory / name
-        target = os.readlink(link)
+        try:
+            target, now = os.readlink(link), link.lstat()
+        except FileNotFoundError:
+            raise Changed from None
+        if (now.st_ino, now.st_mtime_ns) != (entry.inode, entry.modified_ns):
+            raise Changed
         if os.path.isabs(target) and Path(target).is_relative_to(self.directory):
             return os.path.relpath(target, link.parent)
         return target

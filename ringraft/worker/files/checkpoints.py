@@ -7,6 +7,10 @@ A program may also be interrupted while it writes. A running program's directory
 open for writing and nothing has changed for ``QUIET_S``. After the program has ended, the directory is stored unless a
 signal may have interrupted a write. For a save that was cut off between two files, see ``checkpoint_choice.py``.
 
+A directory that does not rest for that long is stored in the longest pause that it has: the time is halved until one
+is found. Its logs then do not count, and it may change while it is packed. A gang's is not, because the members would
+store different steps.
+
 Each member of a gang stores the files that it wrote itself, and restores those of all members.
 """
 
@@ -27,12 +31,14 @@ from typing import Any, Final
 
 import psutil
 
+from ringraft.base.setup_wait import CHECKPOINT_WAIT
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbered, state_files
 from ringraft.worker.files.checkpoint_files import (
+    APPENDED,
     TEMPORARY_SUFFIXES,
     BadCheckpoint,
     Changed,
@@ -43,7 +49,7 @@ from ringraft.worker.files.checkpoint_files import (
     unpack,
 )
 from ringraft.worker.files.scratch import in_thread, remove_tree
-from ringraft.worker.files.staging import Staging, named_files
+from ringraft.worker.files.staging import Staging, Wait, named_files
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
 
@@ -51,8 +57,12 @@ logger = logging.getLogger(__name__)
 
 SAVE_PATH: Final = "/work/checkpoint"
 QUIET_S: Final = 1.0
-BUSY_ROUNDS_NOTED: Final = 60
-"""A warning goes to the item's output after this many consecutive checks found the directory in use."""
+PATIENCE: Final = 30
+"""A shorter pause is enough after this many times ``QUIET_S``. Until then, one long save may be under way."""
+ROUNDS_PER_HALVING: Final = 8
+HALVINGS_MAX: Final = 5
+PATIENCES_NOTED: Final = 4
+"""The item says why its checkpoint is not stored after this many times ``PATIENCE``."""
 REQUEST_S: Final = 10.0
 HOLD_S: Final = 15.0
 """Each hold request keeps a stopped item from being claimed for this long.
@@ -191,35 +201,40 @@ class Checkpoints:
     async def _save_periodically(self, every_s: float) -> None:
         while True:
             try:
-                if (tree := await self._settled_tree()) is not None and not self._has_only_started(tree):
-                    await self._save(tree, is_periodic=True)
-            except Changed:
-                continue
+                await self._save_in_a_pause()
             except (BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
-                self._warn(str(error))
+                self._warn(str(error), is_waiting=True)
+            else:
+                if self._noted is not None:
+                    self._noted = None
+                    self._note("ringraft: the checkpoint is up to date again")
             await asyncio.sleep(self._pause_s(every_s))
 
-    async def _settled_tree(self) -> Tree | None:
-        """Wait until the checkpoint directory has stopped changing, and return its listing.
-
-        None if there is nothing new.
-        """
-        before = await asyncio.to_thread(self._scan)
-        replaced_before, rounds = None, 0
+    async def _save_in_a_pause(self) -> None:
+        """Wait until the checkpoint directory has stopped changing, and store it if it has anything new."""
+        before, replaced_before = await asyncio.to_thread(self._scan), None
+        patience_s, began_s, late_rounds = PATIENCE * QUIET_S, time.monotonic(), 0
+        noted_s = began_s
         while before and before != self._recorded:
-            await asyncio.sleep(QUIET_S)
+            is_late = time.monotonic() - began_s >= patience_s and not self._item.get("gang")
+            await asyncio.sleep(QUIET_S / 2 ** (late_rounds // ROUNDS_PER_HALVING % (HALVINGS_MAX + 1)))
+            late_rounds += is_late
             tree, writing = await asyncio.to_thread(self._inspect)
             changed = [name for name in tree.keys() | before.keys() if tree.get(name) != before.get(name)]
+            if is_late:
+                writing, changed = _without_logs(writing), _without_logs(changed)
             # A single file that is replaced by rename again and again is complete at every moment.
             is_single = len(changed) == 1 and changed[0] in tree and changed[0] in before
             replaced = changed[0] if is_single and tree[changed[0]].inode != before[changed[0]].inode else None
             if not writing and (not changed or (replaced is not None and replaced == replaced_before)):
-                return tree
+                with contextlib.suppress(Changed):
+                    if not self._has_only_started(tree):
+                        await self._save(tree, is_periodic=True, may_change=is_late)
+                    return
             before, replaced_before = tree, replaced or (replaced_before if changed == [replaced_before] else None)
-            if (rounds := rounds + 1) == BUSY_ROUNDS_NOTED:
-                name = (writing or changed)[0]
-                self._warn(f"{name} is always open or changing; keep logs outside RINGRAFT_CHECKPOINT_DIR")
-        return None
+            if time.monotonic() - noted_s >= PATIENCES_NOTED * patience_s:
+                noted_s = time.monotonic()
+                self._warn(_why_restless(writing, changed), is_waiting=True)
 
     def _inspect(self) -> tuple[Tree, list[str]]:
         writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
@@ -341,14 +356,15 @@ class Checkpoints:
             return f"signal {fatal_signal} ended the program while it was writing the checkpoint"
         return None
 
-    async def _save(self, tree: Tree, *, is_periodic: bool = False) -> None:
+    async def _save(self, tree: Tree, *, is_periodic: bool = False, may_change: bool = False) -> None:
         if self._packed is None or self._packed.tree != tree:
             self._serial += 1
             origin, cancelled = Origin(self._item["work_id"], self._lease["token"], self._serial), threading.Event()
             uid = None if self._user is None else self._user.uid
             packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled, borrowed=self._borrowed)
+            pack = packer.pack_changing if may_change else packer.pack
             try:
-                self._packed = await asyncio.to_thread(packer.pack, tree, self._packed)
+                self._packed = await asyncio.to_thread(pack, tree, self._packed)
             finally:
                 cancelled.set()
             self._packed_serial = origin.serial
@@ -367,7 +383,7 @@ class Checkpoints:
             if error.code != "unknown_field":
                 raise
             await self._post({"checkpoint": saved})  # To a voter of the previous release.
-        self._recorded, self._noted = tree, None
+        self._recorded = tree
         self._restored_state, self._has_skipped_newest = {}, False
         logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
 
@@ -384,13 +400,27 @@ class Checkpoints:
         # The request is idempotent. With an idempotency key, the client retries after a lost response.
         await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
 
-    def _warn(self, reason: str) -> None:
+    def _warn(self, reason: str, *, is_waiting: bool = False) -> None:
+        """With ``is_waiting``, the running item shows the reason, until the next note."""
         logger.warning(
             "cannot store a checkpoint action=checkpoint_failed work_id=%s error=%s", self._item["work_id"], reason
         )
         if reason != self._noted:
             self._noted = reason
             self._note(f"ringraft: warning: the checkpoint was not stored: {reason}")
+            if is_waiting:
+                self._note(Wait(CHECKPOINT_WAIT + reason))
+
+
+def _without_logs(names: list[str]) -> list[str]:
+    return [name for name in names if not APPENDED.search(name)]
+
+
+def _why_restless(writing: list[str], changed: list[str]) -> str:
+    if writing:
+        return f"{min(writing)} is always open for writing; close it, or keep it outside RINGRAFT_CHECKPOINT_DIR"
+    name = min(changed, default="a file")
+    return f"{name} changes before it is copied; save less often, or rename a new file into place"
 
 
 def _names_path(directory: Path, packed: Packed) -> bool:

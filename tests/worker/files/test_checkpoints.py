@@ -7,7 +7,8 @@ from ringraft.data.output import Update
 from ringraft.data.store import Store
 from ringraft.worker.files import checkpoints
 from ringraft.worker.files.checkpoint_files import unpack
-from tests.waiting import HANG_S, leave_time_async, until
+from tests.waiting import HANG_S, eventually, leave_time_async, until
+from tests.wording import Naming
 from tests.worker.kit import Config, FakeTransfer
 
 PRELUDE = "d=$RINGRAFT_CHECKPOINT_DIR; wait_here() { echo ready; while :; do sleep 0.05; done; }; "
@@ -200,3 +201,51 @@ async def test_an_attempt_that_only_writes_a_log_does_not_replace_the_checkpoint
     cluster.add("a", "job", checkpoint=saved)
     await until(lambda: len(cluster.reports["fail"]) == 2)
     assert cluster.items["a"]["checkpoint"] == saved
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(checkpoints, "PATIENCE", 2, raising=False)
+    monkeypatch.setattr(checkpoints, "ROUNDS_PER_HALVING", 2, raising=False)
+
+
+def waits(cluster):
+    leases = [lease for path, body in cluster.calls if path == "/work/renew" for lease in body["leases"]]
+    return [lease["waiting"] for lease in leases if "waiting" in lease]
+
+
+async def test_a_directory_that_never_rests_is_stored_although_its_files_go_meanwhile(
+    make, cluster, tmp_path, impatient, monkeypatch
+):
+    put = Store.put
+
+    def slow_put(store, *arguments):
+        names = set(tmp_path.rglob("step-*[0-9]"))
+        eventually(lambda: not any(path.exists() for path in names))
+        return put(store, *arguments)
+
+    monkeypatch.setattr(Store, "put", slow_put)
+    save = "echo $n >$d/a.tmp; mv $d/a.tmp $d/step-$n; ln -sfn step-$n $d/latest; rm -f $d/step-$((n - 1))"
+    script = f"echo ready; n=0; while :; do n=$((n + 1)); {save}; sleep 0.1; done"
+    await started(make, cluster, shell(script), checkpoint_s=0.05)
+    await until(lambda: "checkpoint" in cluster.items["a"])
+    files = stored(cluster, tmp_path)
+    assert files[f"step-{files['latest'].strip()}"] == files["latest"]
+
+
+async def test_a_log_that_stays_open_only_delays_the_checkpoint(make, cluster, tmp_path, impatient):
+    script = "echo 7 >$d/step; echo ready; while :; do echo line; sleep 0.01; done >$d/train.log"
+    await started(make, cluster, shell(script), checkpoint_s=0.05)
+    await until(lambda: "checkpoint" in cluster.items["a"])
+    files = stored(cluster, tmp_path)
+    assert files["step"] == "7\n" and set(files["train.log"].split()) == {"line"}
+
+
+async def test_the_item_says_why_its_checkpoint_is_not_stored_until_it_is(make, cluster, tmp_path, impatient):
+    script = f"exec 3>$d/model; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.05; done; exec 3>&-; wait_here"
+    await started(make, cluster, shell(script), checkpoint_s=0.05)
+    assert await until(lambda: waits(cluster)) == [Naming("checkpoint", "model", "open")]
+    assert "checkpoint" not in cluster.items["a"]
+    (tmp_path / "go").touch()
+    await until(lambda: waits(cluster)[-1] == "")
+    assert "checkpoint" in cluster.items["a"]
