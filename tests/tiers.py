@@ -39,7 +39,7 @@ TIERS = {
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",
         "games/test_katago_example.py", "training/builtin/test_selfplay.py", "worker/games/test_rounds.py",
-        "worker/machine/test_cards.py", "run/test_trial.py",
+        "worker/machine/test_cards.py", "run/test_trial.py", "run/test_reruns.py",
         "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
         "worker/bundles/test_full_disk.py", "games/test_katago_setup.py",
         # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.

@@ -34,6 +34,8 @@ SETUP_FILES: Final = Array(
 )
 NEW_FIELDS: Final = ("setup_files", "directories")
 """Workers of release 0.2 refuse these fields."""
+CODE_FIELDS: Final = ("bundle", "setup", "inputs")
+"""The fields that say which files a command runs with."""
 CONFIG: Final = Object(
     {
         "command": Field(Array(TEXT, ARGUMENTS_MAX, 1), "The program and its arguments.", required=True),
@@ -75,6 +77,11 @@ def fill(text: str, values: Mapping[str, str]) -> str:
     Other braces are unchanged.
     """
     return _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), text)
+
+
+def code_of(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the part of a config that names its files."""
+    return {name: config[name] for name in CODE_FIELDS if name in config}
 
 
 def digest(config: Mapping[str, Any], work_id: str | None) -> str:

@@ -47,6 +47,7 @@ async def read_table(client: Client, query: Mapping[str, str | None], limit: int
         page = await client.get("/work/compare", params=params | {"cursor": cursor}, wait_s=BUILD_S)
         # Rows of a running sweep may move between two pages.
         rows |= {row["work_id"]: row for row in page["items"]}
+        table["reruns"] = table.get("reruns", {}) | page.get("reruns", {})
         table["next_cursor"] = page["next_cursor"]
     return table | {"items": list(rows.values())[:limit]}
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Unpack
 
 from ringraft.base.rows import Commas
-from ringraft.client import artifacts, batches, comparison, output, runs, transfer
+from ringraft.client import artifacts, batches, comparison, output, reruns, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.errors import TransferError
 from ringraft.client.items import LONG_POLL_S, Items
@@ -193,7 +193,7 @@ class Queue:
         if group is None:
             items = [artifacts.downloadable(await Items(self.client).get(str(work_id)))]
         else:
-            items = await artifacts.group_items(self.client, group)
+            items = reruns.current_items(await artifacts.group_items(self.client, group))
         wanted = artifacts.plan(items, Path(to), by_item=group is not None)
         saved = await artifacts.download(self.client, wanted, Path(to), progress)
         unfinished = artifacts.unfinished(items, saved)

@@ -58,6 +58,8 @@ class Submission:
     workdir: Path | None
     inputs: dict[str, Path]
     warnings: list[str] = field(default_factory=list)
+    stored_inputs: set[str] = field(default_factory=set)
+    """In a rerun: the names of the inputs that the earlier items have uploaded."""
 
     @classmethod
     def of(
@@ -72,16 +74,11 @@ class Submission:
             )
         if array is not None and each is not None:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
-        common = _common_config(command, setup, env, secret_names)
-        found = cls([common], None if workdir is None else Path(workdir), _inputs_by_name(inputs))
-        files = {name: path for name, path in found.inputs.items() if path.is_file()}
-        listed = {
-            "executable": [name for name, path in files.items() if path.stat().st_mode & stat.S_IXUSR],
-            "directories": [name for name in found.inputs if name not in files],
-            "setup_files": _setup_files(setup_files, setup, found.workdir),
-        }
+        common = common_config(command, setup, env, secret_names)
+        found = cls([common], None if workdir is None else Path(workdir), inputs_by_name(inputs))
+        listed = input_kinds(found.inputs) | {"setup_files": setup_files_in(setup_files, setup, found.workdir)}
         common |= {name: names for name, names in listed.items() if names}
-        _check(common, found.inputs)
+        check_config(common, found.inputs)
         if found.workdir is not None and not found.workdir.is_dir():
             raise ValueError(f"--workdir {workdir} is not a directory")
         used = {
@@ -95,7 +92,7 @@ class Submission:
             rows = _rows(each, commas)
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
-        found.warnings += _placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
+        found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
         if not setup:  # A setup may fetch the script.
             found.warnings += found._script_warnings(common["command"])
         return found
@@ -132,7 +129,7 @@ def _is_file(path: Path) -> bool:
         return False
 
 
-def _common_config(
+def common_config(
     command: Sequence[str], setup: str | None, env: Mapping[str, Any], secret_names: Iterable[str]
 ) -> dict[str, Any]:
     arguments = [as_argument(argument) for argument in command]
@@ -147,11 +144,11 @@ def _common_config(
         raise ValueError(f"{min(both)} is both a variable and a secret; remove it from --env or --secret")
     optional = {"setup": setup, "env": variables, "secrets": names}
     config = {"command": arguments} | {name: value for name, value in optional.items() if value}
-    _check(config, {})
+    check_config(config, {})
     return config
 
 
-def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
+def check_config(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
     """Raise ValueError for a config that the cluster would refuse, before anything is uploaded or added."""
     whole = config | {"bundle": "0" * 64, "inputs": dict.fromkeys(inputs, "0" * 64)}
     if not run_config.CHECKER.accepts(whole):
@@ -168,7 +165,7 @@ def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
         )
 
 
-def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
+def inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
     by_name: dict[str, Path] = {}
     for path in map(Path, inputs):
         if not (path.is_file() or path.is_dir()):
@@ -176,11 +173,20 @@ def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
         name = os.path.basename(os.path.abspath(path))
         if not by_name.setdefault(name, path).samefile(path):
             raise ValueError(f"--input {by_name[name]} and {path} have the same name; rename one")
-    _check({"command": [""]}, by_name)
+    check_config({"command": [""]}, by_name)
     return by_name
 
 
-def _setup_files(given: Iterable[str | Path], setup: str | None, workdir: Path | None) -> list[str]:
+def input_kinds(inputs: Mapping[str, Path]) -> dict[str, list[str]]:
+    """Return the names of the inputs for the config's fields ``executable`` and ``directories``."""
+    files = {name: path for name, path in inputs.items() if path.is_file()}
+    return {
+        "executable": [name for name, path in files.items() if path.stat().st_mode & stat.S_IXUSR],
+        "directories": [name for name in inputs if name not in files],
+    }
+
+
+def setup_files_in(given: Iterable[str | Path], setup: str | None, workdir: Path | None) -> list[str]:
     """The paths relative to ``workdir``. Each may be given in that form, or as a path from the current directory."""
     names = set()
     for path in map(Path, given):
@@ -241,13 +247,13 @@ def _configs_of_rows(
             raise ValueError(f"{rows.name}: line {line} has no {shown(min(missing))}, which the command uses")
         configs.append(common | {"index": index, "values": {name: as_argument(value) for name, value in row.items()}})
         try:
-            _check(configs[-1], inputs)
+            check_config(configs[-1], inputs)
         except ValueError as error:
             raise ValueError(f"{rows.name}: line {line}: {error}") from None
     return configs
 
 
-def _placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]:
+def placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]:
     """Return warnings about placeholders that match no column, and about unused columns.
 
     An unknown ``{name}`` is passed on unchanged, so a misspelled column would otherwise go unnoticed.
@@ -322,14 +328,14 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     if faults := Checker(ID).faults(name + max(suffixes, key=len)):
         raise ValueError(f"--id: {faults[0].message}")
     await check_may_upload_code(client, "running a command")
-    files = await _upload(client, submission, report)
+    files = await upload(client, submission, report)
     items = [
         fields
         | {"work_type": run_config.RUN_TYPE, "work_id": name + suffix, "group": group, "config": config | files}
         | ({"unique_key": fields["unique_key"] + suffix} if fields.get("unique_key") else {})
         for config, suffix in zip(submission.configs, suffixes, strict=True)
     ]
-    await asyncio.to_thread(_approve, client, items)
+    await asyncio.to_thread(approve, client, items)
     added = 0
 
     def on_batch(done: int, total: int) -> None:
@@ -351,7 +357,7 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     return Job(group, work_ids, is_array=bool(suffixes[0]), warnings=tuple(dict.fromkeys(warnings)))
 
 
-async def _upload(client: Client, submission: Submission, report: StepProgress) -> dict[str, Any]:
+async def upload(client: Client, submission: Submission, report: StepProgress) -> dict[str, Any]:
     """Upload the working directory and the input files.
 
     Return their hashes as the config fields ``bundle`` and ``inputs``.
@@ -362,10 +368,11 @@ async def _upload(client: Client, submission: Submission, report: StepProgress) 
             archive = Path(scratch) / "bundle.tar"
             # A large input inside the working directory is left out of the archive, so that it is uploaded only once. A
             # small one is included, because the setup command may read it.
-            large = [name for name, path in submission.inputs.items() if await asyncio.to_thread(_is_large, path)]
+            directory = submission.workdir or Path(scratch)
+            inputs = {name: directory / name for name in submission.stored_inputs} | submission.inputs
+            large = [name for name, path in inputs.items() if await asyncio.to_thread(_is_large, path)]
             needed = submission.configs[0].get("setup_files", ())
             try:
-                directory = submission.workdir or Path(scratch)
                 bundle = await asyncio.to_thread(pack, directory, archive, left_out=large, setup_files=needed)
             except BundleError as error:
                 raise ValueError(str(error)) from None
@@ -412,7 +419,7 @@ def _measure(path: Path, entries_max: int) -> tuple[int, int]:
     return len(entries), sum(one.stat().st_size for one in entries if one.is_file())
 
 
-def _approve(client: Client, items: list[dict[str, Any]]) -> None:
+def approve(client: Client, items: list[dict[str, Any]]) -> None:
     if (directory := approval_directory(client.addresses)) is not None:
         for item in items:
             approval.approve(directory, run_config.digest(item["config"], item["work_id"]))

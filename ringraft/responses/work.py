@@ -88,6 +88,11 @@ class ItemDataset(TypedDict):
     """Its loop chose the window, which grows with the fleet."""
 
 
+class RerunOf(TypedDict):
+    work_id: str
+    resume: bool
+
+
 class WorkItem(TypedDict):
     work_id: str
     work_type: str
@@ -117,6 +122,7 @@ class WorkItem(TypedDict):
     artifacts: Any
     history: list[Attempt]
     grace_s: NotRequired[float]
+    rerun_of: NotRequired[RerunOf]
     checkpoint: NotRequired[ItemCheckpoint]
     traceparent: NotRequired[str]
     game: NotRequired[ItemGame]
@@ -341,6 +347,12 @@ class Column(TypedDict):
     better: Literal["lower", "higher"] | None
 
 
+class RerunRow(TypedDict):
+    rerun_of: str
+    changed: list[str]
+    """Which of ``code``, ``arguments``, ``limits`` and ``requirements`` differ from the item that first had the row."""
+
+
 class Comparison(TypedDict):
     columns: list[Column]
     sort: str | None
@@ -349,6 +361,8 @@ class Comparison(TypedDict):
     diverged: int
     metrics: list[str]
     notes: list[str]
+    reruns: dict[str, RerunRow]
+    """The rows of this page that a rerun has taken over, by its id."""
     items: list[Json]
     next_cursor: str | None
 

@@ -352,6 +352,10 @@ class NewItem:
     origin: Annotated[Origin | None, Since(9, is_hint=True)] = None
     max_lag: Annotated[int | None, Since(10)] = None
     """For a loop's training: its window begins after the newest game with a higher lag (``training.lag``)."""
+    rerun_of: Annotated[str, Since(12)] = ""
+    """The finished item of the same work type and group that this one starts again."""
+    resumes: Annotated[bool, Since(12)] = False
+    """Whether it begins with the checkpoint and the progress of ``rerun_of``."""
 
 
 @dataclass(frozen=True, slots=True)

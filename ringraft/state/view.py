@@ -160,6 +160,8 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
         shown["game_dataset"] = _dataset(new)
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
+    if new.rerun_of:
+        shown["rerun_of"] = {"work_id": new.rerun_of, "resume": new.resumes}
     if (saved := one.checkpoint) is not None:
         shown["checkpoint"] = _checkpoint(saved)
     if one.partial_artifacts is not None:

@@ -12,58 +12,20 @@ import sys
 from contextlib import closing
 
 import pytest
-import yaml
 
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.client import ApiError, Client, SyncQueue, TransferError, batches
 from ringraft.client.runs import LARGE_INPUT_BYTES
 from tests import forking
 from tests.cli.kit import on_terminal
-from tests.integration.cluster import Cluster, files_containing, fresh
-from tests.node.processes import ROOT
+from tests.integration.cluster import files_containing, fresh
+from tests.run.secured import SECRET, SecuredCluster, private
 from tests.waiting import HANG_S, eventually
 
 pytestmark = pytest.mark.timeout(400)
-SECRET = "s" * 32
 API_KEY = "key-5e1f0c9b77d24a38"
 ARGUMENTS = [sys.executable, "-c", "import json, sys; print(json.dumps({'argv': sys.argv[1:]}))"]
 GANG_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE")
-
-
-class SecuredCluster(Cluster):
-    def __init__(self, directory):
-        super().__init__(directory, "--set", f"auth.secret_file={private(directory / 'secret', SECRET)}", voters=1)
-        self.headers = {"Authorization": f"Bearer {SECRET}"}
-        self.tokens = {"admin": SECRET}
-
-    def token(self, role, **fields):
-        if role not in self.tokens or fields:
-            self.tokens[role] = self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
-        return self.tokens[role]
-
-    def start_worker(self, name, **settings):
-        token = private(self.directory / f"{name}.token", self.token("worker", node_id=name))
-        (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": {"slots": 2, "lease_s": 6, **settings}}))
-        self.worker(name, "--token-file", str(token), "--config", f"{self.directory / name}.yaml")
-
-    def environment(self, role="developer"):
-        return forking.clean_environment() | {
-            "PYTHONPATH": str(ROOT), "RINGRAFT_ADDR": self.nodes["n1"].url, "RINGRAFT_TOKEN": self.token(role),
-        }  # fmt: skip
-
-    def cli(self, *words, role="developer", code=0):
-        done = forking.run("ringraft", *map(str, words), environment=self.environment(role))
-        assert done.returncode == code, (done.stdout, done.stderr)
-        return done
-
-    def post_as(self, role, path, body, node="n1"):
-        return self.post(node, path, body, headers={"Authorization": f"Bearer {self.token(role)}"})
-
-
-def private(path, text):
-    path.write_text(text)
-    path.chmod(0o600)
-    return path
 
 
 def print_gang_variables(marker):

@@ -101,6 +101,12 @@ TOKEN = Token()
 GANG_TIMEOUT_S = 60
 """Default time for reserving a gang's workers."""
 
+RERUN_OF = Object(
+    {
+        "work_id": Field(ID, "The earlier item.", required=True),
+        "resume": Field(Nullable(Boolean()), "Begin with its checkpoint and progress. Default: false."),
+    }
+)
 GANG = Object(
     {
         "size": Field(Integer(1, GANG_SIZE_MAX), "The number of workers needed at the same time.", required=True),
@@ -166,6 +172,9 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         ),
         "avoided_nodes": Field(
             Nullable(Array(NODE_ID, AVOIDED_NODES_MAX)), "These nodes get the item only if no other one takes it."
+        ),
+        "rerun_of": Field(
+            Nullable(RERUN_OF), "The finished item of the same work type and group that this one replaces."
         ),
         "unique_key": Field(Nullable(NAME), "At most one unfinished item can have this key."),
         "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),

@@ -40,7 +40,8 @@ def named_items(op: object, outcome: object) -> list[str]:
         case ops.Complete() if outcome.code == "unknown_dependency":
             added = op.spawn if op.then is None else (*op.spawn, op.then)
     own = {new.work_id.lower() for new in added if new.work_id is not None}
-    return sorted({name.lower() for new in added for name in new.depends_on} - own)
+    earlier = {new.rerun_of.lower() for new in added if new.rerun_of}
+    return sorted({name.lower() for new in added for name in new.depends_on}.union(earlier) - own)
 
 
 async def submit(node: ServedNode, command: Command, deadline_s: float) -> Outcome:

@@ -287,8 +287,6 @@ class Submission:
         timeout_s = find("timeout_s")
         not_before = find("not_before")
         needs = find("requirements")
-        excluded = find("excluded_nodes")
-        depends_on = find("depends_on")
         priority = find("priority")
         gang = find("gang")
         dataset = find("game_dataset")
@@ -296,6 +294,7 @@ class Submission:
         if dataset and (not key or (window is not None and work_type != "training")):
             message = "needs a board_type in the config, and only a training has a window; leave it out"
             faults.append(Fault(f"{pointer}/game_dataset", message))
+        earlier = _rerun_of(body, pointer, faults, is_allowed=not (later or is_follow_up or key))
         packed_needs = b"" if needs is None else packed_requirements(needs)
         if work_type == RUN_TYPE:
             packed_needs = run_items.admit(
@@ -308,12 +307,12 @@ class Submission:
             priority=50 if priority is None else priority,
             max_attempts=find("max_attempts") or 3,
             timeout_ms=None if timeout_s is None else max(1, round(timeout_s * 1000)),
-            depends_on=tuple(dict.fromkeys(depends_on)) if depends_on else (),
+            depends_on=tuple(dict.fromkeys(find("depends_on") or ())),
             on_dependency_failure=find("on_dependency_failure") or "cancel",
             not_before_wall_ms=None if not_before is None else wall_ms(not_before),
             requirements=packed_needs,
             target_node=find("target_node"),
-            excluded_nodes=tuple(sorted(set(excluded))) if excluded else (),
+            excluded_nodes=tuple(sorted(set(find("excluded_nodes") or ()))),
             unique_key=find("unique_key"),
             group=find("group"),
             class_key=key,
@@ -324,6 +323,8 @@ class Submission:
             experiment=(dataset.get("name") or "") if dataset else "",
             window=window,
             avoided_nodes=tuple(sorted({name.lower() for name in find("avoided_nodes") or ()})),
+            rerun_of=earlier.get("work_id", ""),
+            resumes=bool(earlier.get("resume")),
         )
 
     def _repeated_config(self, body: Body, config: Body, variant: str, stored: NewItem | None) -> Body | None:
@@ -520,6 +521,14 @@ def _priority(body: Body, principal: Principal) -> Op:
 
 def _local_refused(body: Body, principal: Principal) -> Op:
     return LocalRefused(body["node_id"], body["verb"], body["key"], body["code"], body["detail"])
+
+
+def _rerun_of(body: Body, pointer: str, faults: list[Fault], *, is_allowed: bool) -> Body:
+    earlier: Body = body.get("rerun_of") or {}
+    if earlier and not is_allowed:
+        message = "is not possible in a follow-up, a schedule or an item of a game; leave it out"
+        faults.append(Fault(f"{pointer}/rerun_of", message))
+    return earlier
 
 
 def _typo_warnings(body: Body) -> list[str]:

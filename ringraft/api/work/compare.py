@@ -31,7 +31,7 @@ from ringraft.base.timeslice import in_slices
 from ringraft.data.comparison.extremes import TABLE_POINTS_MAX, Extremes, Key, metric_of
 from ringraft.data.comparison.fields import Cell
 from ringraft.data.comparison.order import UnknownColumn, default_order, order_of, rank, unsigned
-from ringraft.data.comparison.rows import add_items
+from ringraft.data.comparison.rows import Series, add_items
 from ringraft.data.comparison.table import FIXED, Builder, Table
 from ringraft.responses.parts import Json
 from ringraft.responses.work import Comparison
@@ -165,6 +165,7 @@ async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table
             notes.append(f"{count:,} older items were folded into totals (archive.fold_after_s), and have no rows")
     sort, sync = unsigned(call.query.get("sort", "")), call.request.app[OUTPUT_SYNC]
     builder, metric = Builder(len(keys), sort), metric_of(sort)
+    series_by_id: dict[str, Series] | None = {} if "group" in call.query else None
     if metric:
         extremes.begin(metric)
     for start in range(0, len(keys), BATCH_ITEMS):
@@ -178,7 +179,7 @@ async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table
         except Problem as problem:
             points = {}
             notes.append(f"metrics are missing: {problem}")
-        await in_slices(add_items(builder, items, points, cells), call.node.clock, SLICE_MS)
+        await in_slices(add_items(builder, items, points, cells, series_by_id), call.node.clock, SLICE_MS)
     if metric and extremes.unread:
         notes.append(
             f"rows without {sort}: {extremes.unread:,}; a request reads at most {TABLE_POINTS_MAX:,} points, "
@@ -242,6 +243,8 @@ async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
             f"columns are left out: this table has room for {table.columns_max} each of parameters, results and "
             "metrics; to see another one, sort by it"
         )
+    if mended := sum("code" in rerun["changed"] for rerun in table.reruns.values()):
+        notes.append(f"rows of a rerun whose code differs from the earlier item's: {mended:,}")
     by_state, end = Counter(table.states), offset + len(encoded)
     answer: Comparison = {
         "columns": [{"name": one.name, "kind": one.kind.value, "better": one.better} for one in table.columns],
@@ -251,6 +254,7 @@ async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
         "diverged": len(table.diverged),
         "metrics": table.curves,
         "notes": notes,
+        "reruns": {table.work_ids[row]: table.reruns[row] for row in rows[offset:end] if row in table.reruns},
         "items": cast(list[Json], encoded),
         "next_cursor": str(end) if end < len(rows) else None,
     }
@@ -281,6 +285,7 @@ def routes() -> list[Route]:
                 "the parameters that vary, the numbers in the results, and the last value of each metric. "
                 "NaN and the infinities are strings, and sort after all numbers in both directions. "
                 "`total` counts the rows that match `state` and `diverged`; the other counts ignore these two. "
-                "`metrics` names the curves, and `notes` says what is left out. Archived items are included.",
+                "`metrics` names the curves, and `notes` says what is left out. Archived items are included. "
+                "In a group, a rerun takes over the row of its earlier item.",
         )
     ]  # fmt: skip

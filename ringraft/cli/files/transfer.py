@@ -96,7 +96,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
       ringraft work download --group night --to results
       ringraft work download 7f3a --checkpoint --to rescued
     """
-    from ringraft.client import artifacts
+    from ringraft.client import artifacts, reruns
 
     if (work_id is None) == (group is None):
         raise click.UsageError("give either one work id or --group")
@@ -106,7 +106,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     else:
         if note := await artifacts.folded_note(target.client, str(group)):
             echo_err(f"warning: {note}")
-        found = await artifacts.group_items(target.client, str(group))
+        found = reruns.current_items(await artifacts.group_items(target.client, str(group)))
     if checkpoint:
         from ringraft.cli.files.checkpoint import download_checkpoints
 

@@ -45,6 +45,7 @@ from ringraft.cli.work.metrics import metrics
 from ringraft.cli.work.output import logs
 from ringraft.cli.work.program import program_fields, with_program
 from ringraft.cli.work.reproduce import reproduce
+from ringraft.cli.work.rerun import rerun
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 
 SECTIONS = {
     "Items": ("add", "list", "show", "logs", "metrics", "compare", "why", "wait", "watch", "download",
-              "reproduce", "cancel", "retry", "priority"),
+              "reproduce", "cancel", "retry", "rerun", "priority"),
     "Queue": ("pause", "resume", "weights", "limits", "shares", "quarantine", "unquarantine", "local", "reset"),
 }  # fmt: skip
 
@@ -79,6 +80,7 @@ work.add_command(add)
 work.add_command(logs)
 work.add_command(metrics)
 work.add_command(reproduce)
+work.add_command(rerun)
 work.add_command(compare)
 work.add_command(transfer.download)
 work.add_command(policy.pause)
@@ -221,6 +223,8 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
         if name == "checkpoint":
             unit = "byte" if value["bytes"] == 1 else "bytes"
             yield name, f"{value['bytes']:,} {unit}, stored {ago(value['saved_at'])}"
+        elif name == "rerun_of":
+            yield name, value["work_id"] + (", from its checkpoint if it had one" if value["resume"] else "")
         elif name == "partial_artifacts":
             yield name, items.artifact_names({"artifacts": value})
         elif name not in omitted:
@@ -334,13 +338,18 @@ def _progress(item: items.Item) -> Iterator[str]:
         yield item["error"].splitlines()[0]
 
 
+async def _group_items(client: Client, group: str) -> Sequence[items.Item]:
+    return await _with_archived(client, {"group": group}, await Items(client).all(group=group), None)
+
+
 async def _resolve_ids(client: Client, work_ids: tuple[str, ...], group: str | None) -> list[str]:
     if bool(work_ids) == bool(group):
         raise click.UsageError("give either work ids or --group")
     if group is None:
         return [(await items.read(client, work_id))["work_id"] for work_id in work_ids]
-    recent = await Items(client).all(group=group)
-    found = [item["work_id"] for item in await _with_archived(client, {"group": group}, recent, None)]
+    from ringraft.client.reruns import current_items
+
+    found = [item["work_id"] for item in current_items(await _group_items(client, group))]
     if not found:
         raise CommandFailed(ExitCode.NOT_FOUND, f"no items in group {group}")
     return found
@@ -371,14 +380,36 @@ async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, y
 async def retry(target: Target, work_ids: tuple[str, ...], group: str | None) -> None:
     """Requeue failed or cancelled items with new attempts.
 
-    To run an item on this machine instead, use "work reproduce".
+    They run the same code with the same arguments and limits. To change any of those, use "work rerun". To run an item
+    on this machine instead, use "work reproduce".
 
     \b
     Examples:
       ringraft work retry 7f3a
       ringraft work retry --group night
     """
-    await _change(target, Items.retry, work_ids, group)
+    from ringraft.client.reruns import STOPPED, current_items
+
+    if bool(work_ids) == bool(group):
+        raise click.UsageError("give either work ids or --group")
+    if group is None:
+        chosen = [await items.read(target.client, work_id) for work_id in work_ids]
+        selector = " ".join(work_ids)
+    else:
+        members = await _group_items(target.client, group)
+        chosen = [item for item in current_items(members) if item["state"] in STOPPED]
+        selector = f"--group {shlex.quote(group)}"
+    if group is not None and any("rerun_of" in item for item in members):
+        # The cluster would also retry the items that a rerun has replaced.
+        count = sum([(await Items(target.client).retry(item["work_id"]))["count"] for item in chosen])
+        render({"status": "retried", "count": count}, f"retried {plural(count, 'item')}")
+    else:
+        await _change(target, Items.retry, work_ids, group)
+    if any(item.get("runs_code") and {"bundle", "inputs"} & item["config"].keys() for item in chosen):
+        echo_err(
+            "note: a retry runs the code that was uploaded before, without your later changes",
+            f"for new code, cancel it and run: ringraft work rerun {selector} --workdir DIR --resume",
+        )
 
 
 @work.command()

@@ -45,6 +45,12 @@ SORT = click.option(
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
 @click.option("--group", help="All items of this group, also archived ones.")
 @SORT
+@click.option(
+    "--over",
+    multiple=True,
+    metavar="PARAMETER",
+    help="One row for the items that differ only in this parameter, with the mean and the spread. Repeatable.",
+)
 @click.option("--state", help="Only items in this state, such as completed.")
 @click.option("--diverged", is_flag=True, help="Only items with a result or a last metric that is NaN or infinite.")
 @click.option("--type", "work_type", help="Only items of this work type.", shell_complete=completion.work_types)
@@ -55,7 +61,7 @@ SORT = click.option(
 @watchable
 async def compare(
     target: Target, work_ids: tuple[str, ...], group: str | None, sort: str | None, state: str | None, diverged: bool,
-    work_type: str | None, limit: int | None,
+    work_type: str | None, limit: int | None, over: tuple[str, ...],
 ) -> None:  # fmt: skip
     """Compare the parameters and results of items.
 
@@ -66,18 +72,35 @@ async def compare(
     Examples:
       ringraft work compare --group sweep
       ringraft work compare --group sweep --sort min.val_loss
+      ringraft work compare --group sweep --over seed
       ringraft work compare --group sweep --sort -accuracy -o csv
     """
     if limit is None and _is_fitted():
         limit = TERMINAL_ROWS
     filters = {"state": state and state.upper(), "work_type": work_type, "diverged": "true" if diverged else None}
     full_ids = [await full_id(target.client, work_id) for work_id in work_ids]
-    table = await read(target.client, group, full_ids, {"sort": sort, **filters}, limit)
-    render(table, _print_for_people)
+    table = await read(target.client, group, full_ids, {"sort": sort, **filters}, None if over else limit)
+    if over:
+        _render_means(table, over, limit)
+    else:
+        render(table, _print_for_people)
     if len(table["items"]) < table["total"] and not _is_fitted():
         note_limit(f"{len(table['items'])} of {plural(table['total'], 'row')}")
     for note in table["notes"]:
         echo_err(f"warning: {note}")
+
+
+def _render_means(table: Mapping[str, Any], over: Sequence[str], limit: int | None) -> None:
+    from ringraft.cli.work.means import means_of, print_means
+
+    answer = means_of(table, over, _sorted_by(table))
+    total = len(answer["groups"])
+    answer |= {"total": total, "groups": answer["groups"][:limit]}
+    render(answer, lambda _: print_means(answer, _sorted_by(table)))
+    if len(answer["groups"]) < total:
+        note_limit(f"{len(answer['groups'])} of {plural(total, 'row')}")
+    if _is_fitted():
+        echo_err(f"mean ± standard deviation of the completed items over {', '.join(over)}, {describe_order(table)}")
 
 
 def _print_for_people(table: Mapping[str, Any]) -> None:
@@ -167,14 +190,19 @@ def _print(table: Mapping[str, Any]) -> None:
     ]
     show = _rounded if _is_fitted() else lambda value: value
     rows = (
-        (row["work_id"], row["state"], *(show(row.get(name)) for name in names), row["error"] or _note(row))
+        (row["work_id"], row["state"], *(show(row.get(name)) for name in names), _note(table, row))
         for row in table["items"]
     )
     print_table(("WORK ID", "STATE", *headings, "?NOTE~"), rows, empty="no item matches")
 
 
-def _note(row: Mapping[str, Any]) -> str | None:
-    return "diverged" if row["diverged"] else None
+def _note(table: Mapping[str, Any], row: Mapping[str, Any]) -> str | None:
+    notes = []
+    if (rerun := table.get("reruns", {}).get(row["work_id"])) is not None:
+        notes.append(f"rerun with other {', '.join(rerun['changed'])}" if rerun["changed"] else "rerun")
+    if row["error"] or row["diverged"]:
+        notes.append(row["error"] or "diverged")
+    return "; ".join(notes) or None
 
 
 def _rounded(value: Any) -> Any:

@@ -22,6 +22,7 @@ from ringraft.cli.support.output import (
     echo,
     echo_err,
     log_text,
+    options,
     plural,
     print_ids,
     render,
@@ -46,18 +47,44 @@ FAILURES_SHOWN = 10
 LINE_CHARS_MAX = 65_536
 """When output lines are prefixed with their item, a line longer than this is printed in parts."""
 
+program_options = options(
+    (
+        click.option(
+            "--workdir", type=click.Path(path_type=Path), metavar="DIR", help="Upload DIR and start in a copy of it."
+        ),
+        click.option(
+            "--setup", metavar="'COMMAND'", help="Shell command to run once per worker, such as a pip install."
+        ),
+        click.option(
+            "--setup-file",
+            "setup_files",
+            multiple=True,
+            metavar="FILE",
+            help="Run the setup again only when this file or directory changes. Repeatable.",
+        ),
+        click.option(
+            "--input",
+            "inputs",
+            multiple=True,
+            type=click.Path(path_type=Path),
+            metavar="FILE",
+            help="Put a file or a directory into the working directory. Repeatable.",
+        ),
+        click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable."),
+        click.option(
+            "--secret",
+            "secrets",
+            multiple=True,
+            metavar="NAME",
+            help="Set the variable NAME from worker.secrets, also for the setup. Repeatable.",
+        ),
+    )
+)
+
 
 @click.command(context_settings={"allow_interspersed_args": False})
 @click.argument("command", nargs=-1, metavar="-- COMMAND…")
-@click.option("--workdir", type=click.Path(path_type=Path), metavar="DIR", help="Upload DIR and start in a copy of it.")
-@click.option("--setup", metavar="'COMMAND'", help="Shell command to run once per worker, such as a pip install.")
-@click.option("--setup-file", "setup_files", multiple=True, metavar="FILE",
-              help="Run the setup again only when this file or directory changes. Repeatable.")  # fmt: skip
-@click.option("--input", "inputs", multiple=True, type=click.Path(path_type=Path), metavar="FILE",
-              help="Put a file or a directory into the working directory. Repeatable.")  # fmt: skip
-@click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable.")
-@click.option("--secret", "secrets", multiple=True, metavar="NAME",
-              help="Set the variable NAME from worker.secrets, also for the setup. Repeatable.")  # fmt: skip
+@program_options
 @click.option(
     "--array",
     metavar="1-100",
@@ -93,7 +120,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     from ringraft.client import Queue
 
     if download is not None:
-        with _local_errors():
+        with local_errors():
             # Fail now, not after hours of waiting.
             await asyncio.to_thread(download.mkdir, parents=True, exist_ok=True)
     queue = Queue(target.client)
@@ -117,7 +144,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
 
 
 @contextmanager
-def _local_errors() -> Iterator[None]:
+def local_errors() -> Iterator[None]:
     try:
         yield
     except ValueError as error:
@@ -128,19 +155,25 @@ def _local_errors() -> Iterator[None]:
         ) from None
 
 
-async def _submit(
-    queue: Queue, env: tuple[str, ...], each: str | None, commas: Any, fields: dict[str, Any], **options: Any
-) -> Job:
-    variables = {}
-    for word in env:
+def name_value_pairs(option: str, words: Sequence[str]) -> dict[str, str]:
+    values = {}
+    for word in words:
         name, equals, value = word.partition("=")
-        variables[name] = value
+        values[name] = value
         if not equals:
-            raise click.UsageError(f"--env {word!r}: write it as NAME=VALUE, or use --secret for a credential")
+            advice = ", or use --secret for a credential" if option == "--env" else ""
+            raise click.UsageError(f"{option} {word!r}: write it as NAME=VALUE{advice}")
+    return values
+
+
+async def _submit(
+    queue: Queue, env: tuple[str, ...], each: str | None, commas: Any, fields: dict[str, Any], **program: Any
+) -> Job:
+    variables = name_value_pairs("--env", env)
     rows = None if each is None else from_file.read(each, commas)
-    with _local_errors(), _step_bars() as progress:
+    with local_errors(), step_bars() as progress:
         try:
-            return await queue.run(env=variables, each=rows, progress=progress, **options, **fields)
+            return await queue.run(env=variables, each=rows, progress=progress, **program, **fields)
         except BaseException as error:
             for note in getattr(error, "__notes__", ()):
                 echo_err(note)
@@ -148,7 +181,7 @@ async def _submit(
 
 
 @contextmanager
-def _step_bars() -> Iterator[Callable[[str, int, int], None]]:
+def step_bars() -> Iterator[Callable[[str, int, int], None]]:
     """Yield a progress callback that shows one bar at a time: one for each upload, then one for adding the items."""
     from ringraft.client.runs import SUBMIT_STEP
 
@@ -241,7 +274,7 @@ async def _follow(queue: Queue, job: Job, ranks: int) -> None:
 async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Path) -> list[str]:
     from ringraft.client import artifacts
 
-    with _local_errors(), transfer_bar("downloading") as progress:
+    with local_errors(), transfer_bar("downloading") as progress:
         saved = await artifacts.download(queue.client, artifacts.plan(found, to, by_item=job.is_array), to, progress)
     if unfinished := artifacts.unfinished(found, saved):
         echo_err(f"warning: {artifacts.unfinished_note(unfinished)}")
@@ -260,8 +293,11 @@ def _print_outcome(job: Job, found: Sequence[items.Item], *, is_followed: bool, 
     else:
         for item in failed[:FAILURES_SHOWN]:
             echo_err(f"{item['work_id']} {item['state']}" + (f": {item['error']}" if item["error"] else ""))
-    if is_compared and failed:
-        echo_err(f"to try again: ringraft work retry {_selector(job)}")
-    elif job.is_array and not is_compared:
+    if job.is_array and not is_compared:
         counts = ", ".join(f"{count} {state}" for state, count in Counter(item["state"] for item in found).items())
-        echo_err(f"{job.group}: {counts}" + (f"; to try again: ringraft work retry {_selector(job)}" if failed else ""))
+        echo_err(f"{job.group}: {counts}")
+    if failed and job.is_array:
+        echo_err(
+            f"to try again: ringraft work retry {_selector(job)}",
+            f"with new code: ringraft work rerun {_selector(job)} --workdir DIR --resume",
+        )

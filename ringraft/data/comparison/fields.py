@@ -39,7 +39,7 @@ def run_parameters(config: Mapping[str, Any]) -> dict[str, Cell]:
     else:
         own = {"index": str(config["index"])} if "index" in config else {}
     variables = {name: text for name, text in config.get("env", {}).items() if not _is_template(text, own)}
-    files = {name: config[name] for name in ("bundle", "setup", "inputs") if name in config}
+    files = run_config.code_of(config)
     found = dict(own)
     for more in (_arguments(tuple(config.get("command", ())), tuple(own)), variables, flat(files)):
         for name, text in more.items():

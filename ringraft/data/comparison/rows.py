@@ -3,26 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from dataclasses import dataclass
+from typing import Any, Final
 
 import msgspec
 
-from ringraft.base.run_config import RUN_TYPE
+from ringraft.base.dotted import flat
+from ringraft.base.run_config import RUN_TYPE, code_of
 from ringraft.data.comparison import fields
 from ringraft.data.comparison.extremes import Key
-from ringraft.data.comparison.table import Builder
+from ringraft.data.comparison.table import Builder, Table
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.view import rfc3339
 
 ERROR_CHARS_MAX: Final = 200
+PARTS: Final = ("code", "arguments", "limits", "requirements")
+"""What a rerun may change."""
+
+
+@dataclass(slots=True)
+class Series:
+    """An item and its reruns, which share a row. They may be read in any order."""
+
+    row: int
+    first: tuple[int, tuple[int, ...]]
+    newest: tuple[int, tuple[int, ...]]
+    """The ``seq`` and the checksums of the ``PARTS`` of its oldest and its newest item."""
 
 
 def add_items(
-    builder: Builder, items: Sequence[Item], points: Mapping[Key, list[str]],
+    builder: Builder,
+    items: Sequence[Item],
+    points: Mapping[Key, list[str]],
     extremes: Mapping[Key, Mapping[str, fields.Cell]],
-) -> Iterator[None]:  # fmt: skip
-    """Add one row in each step. ``points`` has the items' last metric points."""
+    series_by_id: dict[str, Series] | None = None,
+) -> Iterator[None]:
+    """Add one row in each step. ``points`` has the items' last metric points.
+
+    With ``series_by_id``, which this fills, a rerun takes over the row of its earlier item.
+    """
     for item in items:
         spec, is_run = item.spec, item.spec.new.work_type == RUN_TYPE
         config = unpacked_map(spec.new.config)
@@ -34,7 +54,44 @@ def add_items(
             metrics |= fields.numbers(msgspec.json.decode(text))
         error = item.error.partition("\n")[0][:ERROR_CHARS_MAX] if item.error else None
         parameters = {"work_type": spec.new.work_type, **parameters}
+        row = None
+        if series_by_id is not None and (row := _row_of(builder.table, item, config, series_by_id)) is None:
+            continue
+        lowest_and_highest = extremes.get(key, {})
         builder.add(
-            spec.work_id, item.state.value, error, parameters, results, metrics, extremes.get(key, {}), is_text=is_run
+            spec.work_id,
+            item.state.value,
+            error,
+            parameters,
+            results,
+            metrics,
+            lowest_and_highest,
+            is_text=is_run,
+            row=row,
         )
         yield
+
+
+def _row_of(table: Table, item: Item, config: Mapping[str, Any], series_by_id: dict[str, Series]) -> int | None:
+    """Return the item's row; None if a newer rerun has it. Notes in the table what the newest rerun has changed."""
+    new = item.spec.new
+    code = code_of(config) if new.work_type == RUN_TYPE else {}
+    arguments = {name: value for name, value in config.items() if name not in code}
+    limits = (new.timeout_ms, new.max_attempts, new.grace_ms)
+    needs = (new.requirements, new.gang_size, new.target_node, new.excluded_nodes)
+    own = item.spec.seq, (_checksum(code), _checksum(arguments), hash(limits), hash(needs))
+    series = series_by_id.get(item.spec.id) or series_by_id.get(new.rerun_of.lower())
+    series = series_by_id[item.spec.id] = series or Series(len(table.work_ids), own, own)
+    series.first, series.newest = min(series.first, own), max(series.newest, own)
+    if new.rerun_of:
+        series_by_id.setdefault(new.rerun_of.lower(), series)
+        if series.newest == own:
+            table.reruns[series.row] = {"rerun_of": new.rerun_of, "changed": []}
+    if series.row in table.reruns:
+        pairs = zip(PARTS, series.first[1], series.newest[1], strict=True)
+        table.reruns[series.row]["changed"] = [part for part, first, newest in pairs if first != newest]
+    return series.row if series.newest == own else None
+
+
+def _checksum(values: Mapping[str, Any]) -> int:
+    return hash(frozenset((name, repr(value)) for name, value in flat(values).items()))

@@ -14,6 +14,7 @@ from ringraft.base.payload import INTEGER_MAX
 from ringraft.data.comparison import objective
 from ringraft.data.comparison.fields import NOT_FINITE, Cell, typed
 from ringraft.data.curve import X_FIELDS
+from ringraft.responses.work import RerunRow
 
 FIXED: Final = ("work_id", "state", "diverged", "error")
 """The fields that every row has."""
@@ -64,6 +65,8 @@ class Table:
     errors: list[str | None] = field(default_factory=list)
     diverged: set[int] = field(default_factory=set)
     """The rows with a result or a last metric that is not finite."""
+    reruns: dict[int, RerunRow] = field(default_factory=dict)
+    """The rows that a rerun has taken over."""
     columns: list[Column] = field(default_factory=list)
     """Parameters, extremes, results, then metrics."""
     curves: list[str] = field(default_factory=list)
@@ -98,21 +101,26 @@ class Builder:
 
     def add(
         self, work_id: str, state: str, error: str | None, parameters: Mapping[str, Cell], results: Mapping[str, Cell],
-        metrics: Mapping[str, Cell], extremes: Mapping[str, Cell], *, is_text: bool,
+        metrics: Mapping[str, Cell], extremes: Mapping[str, Cell], *, is_text: bool, row: int | None = None,
     ) -> None:  # fmt: skip
-        """Add a row. With ``is_text``, its parameters were typed as text and may spell numbers."""
-        table, row = self.table, len(self.table.work_ids)
-        table.work_ids.append(work_id)
-        table.states.append(state)
-        table.errors.append(error)
-        self._is_text.append(is_text)
-        if row == 0:
+        """Add a row, or replace ``row``. With ``is_text``, the parameters were typed as text and may spell numbers."""
+        table, rows_before = self.table, len(self.table.work_ids)
+        row = rows_before if row is None else row
+        table.work_ids[row : row + 1] = [work_id]
+        table.states[row : row + 1] = [state]
+        table.errors[row : row + 1] = [error]
+        self._is_text[row : row + 1] = [is_text]
+        if rows_before == 0:
             self._constant = dict(parameters)
             self._positions = {name: position for position, name in enumerate(parameters)}
         for name in [name for name, value in self._constant.items() if not _same(value, parameters.get(name))]:
             value = self._constant.pop(name)
             if (column := self._new_column(Kind.PARAMETER, name)) is not None:
-                column.cells[:row] = [value] * row
+                column.cells[:rows_before] = [value] * rows_before
+        if row < rows_before:
+            for columns in self._columns.values():
+                for column in columns.values():
+                    column.cells[row] = None
         varying = {name: value for name, value in parameters.items() if name not in self._constant}
         for kind, cells in zip(Kind, (varying, results, metrics, extremes), strict=True):
             columns = self._columns[kind]
@@ -138,6 +146,9 @@ class Builder:
         parameters, results, metrics, extremes = (self._columns[kind] for kind in Kind)
         for column in (*parameters.values(), *results.values(), *metrics.values(), *extremes.values()):
             del column.cells[len(table.work_ids) :]
+            if table.reruns and column.cells.count(None) == len(column.cells):
+                del self._columns[column.kind][column.field]  # Only replaced rows had it.
+                yield
         for column in parameters.values():
             yield from self._decode(column)
         table.curves = [name for name, one in metrics.items() if name not in X_FIELDS and not _is_boolean(one)]

@@ -64,6 +64,8 @@ WITH_A_CLUSTER = """
     1: work why idle
     work priority 90 idle
     work cancel idle
+    work rerun idle --id idle-again
+    work cancel idle-again
     work retry idle
     work pause idle
     work resume idle

@@ -882,6 +882,7 @@ def test_the_strategies_cover_every_field_of_a_new_item() -> None:
         "unique_key", "group", "class_key", "strict", "gang_size", "gang_timeout_ms",
     }  # fmt: skip
     tested_separately = {"game", "grace_ms", "experiment", "window", "span", "has_state", "left_out", "avoided_nodes"}
+    tested_separately |= {"rerun_of", "resumes"}  # In tests/run/test_reruns.py.
     tested_separately |= {"origin"}  # In tests/api/training/test_controller.py.
     tested_separately |= {"max_lag"}  # In tests/api/training/test_lag.py.
     assert {one.name for one in dataclasses.fields(NewItem)} == drawn | tested_separately

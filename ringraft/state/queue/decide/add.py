@@ -148,6 +148,8 @@ class NewItems:
                 self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
             item = self._create(tables.bound(new), self._added_by[number == len(requested)])
+            if new.rerun_of:
+                item = self._as_rerun(item, f"{pointer}/rerun_of", faults[number])
             fresh.append((item, number))
             needs_others = needs_others or new.strict or bool(new.depends_on)
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
@@ -200,6 +202,20 @@ class NewItems:
         self.items[spec.id] = item
         if new.unique_key is not None:
             self._unique[new.unique_key] = spec.id
+        return item
+
+    def _as_rerun(self, item: Item, pointer: str, faults: list[Fault]) -> Item:
+        """Check the earlier item of a rerun, and give the new item its checkpoint if it asks for that."""
+        new = item.spec.new
+        earlier = self._tables.item(new.rerun_of)
+        if earlier is None:
+            faults.append(("not_found", pointer, f"there is no work item {new.rerun_of} to run again"))
+        elif not earlier.is_final:
+            faults.append(("invalid_field", pointer, f"{new.rerun_of} is {earlier.state.value}: cancel it first"))
+        elif (earlier.spec.new.work_type, earlier.spec.new.group) != (new.work_type, new.group):
+            faults.append(("invalid_field", pointer, f"{new.rerun_of} has another work type or group: give the same"))
+        elif new.resumes and earlier.state is not COMPLETED:
+            item = self.items[item.spec.id] = item._replace(checkpoint=earlier.checkpoint, progress=earlier.progress)
         return item
 
     def _generate_id(self, position: int) -> str:

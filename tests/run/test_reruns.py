@@ -1,0 +1,85 @@
+"""``work rerun`` and ``work compare --over`` on a real cluster."""
+
+import json
+import sys
+
+import pytest
+
+from tests.run.secured import SecuredCluster
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.timeout(400)
+
+PROGRAM = """
+import json, os, pathlib, sys
+lr, seed = float(sys.argv[1]), int(sys.argv[2])
+saved = pathlib.Path(os.environ["RINGRAFT_CHECKPOINT_DIR"], "step")
+start = int(saved.read_text()) if saved.exists() else 0
+saved.write_text(str(start + 10 * seed))
+assert seed != BROKEN_SEED
+print(json.dumps({"loss": lr * seed, "start": start}))
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = SecuredCluster(tmp_path_factory.mktemp("reruns"))
+    try:
+        cluster.start()
+        cluster.start_worker("code", allow_code=True)
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def answer(cluster, *words, code=0):
+    return json.loads(cluster.cli("work", words[0], "--json", *words[1:], code=code).stdout)
+
+
+def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_path):
+    cluster.cli("config", "set", "queue.retention_s=1", role="admin")
+    (tmp_path / "train.py").write_text(PROGRAM.replace("BROKEN_SEED", "3"))
+    (tmp_path / "rows.csv").write_text("lr,seed\n2,1\n2,3\n1,1\n1,3\n")
+    sweep = ("--id", "s", "--workdir", tmp_path, "--each", tmp_path / "rows.csv", "--max-attempts", 1, "--wait")
+    cluster.cli("run", *sweep, "--", sys.executable, "train.py", "{lr}", "{seed}", code=3)
+    before = answer(cluster, "show", "s-2")
+    eventually(lambda: not cluster.get("n1", "/work/items?group=s").ok()["items"])
+
+    (tmp_path / "train.py").write_text(PROGRAM.replace("BROKEN_SEED", "0"))
+    added = answer(cluster, "rerun", "--group", "s", "--workdir", tmp_path, "--resume")["items"]
+    assert [(row["work_id"], row["has_new_code"]) for row in added] == [("s-2.2", True), ("s-4.2", True)]
+    cluster.cli("work", "wait", "--group", "s")
+    table = answer(cluster, "compare", "--group", "s")
+    starts = {row["work_id"]: row["start"] for row in table["items"]}
+    assert starts == {"s-1": 0, "s-2.2": 30, "s-3": 0, "s-4.2": 30}
+    assert table["reruns"]["s-2.2"] == {"rerun_of": "s-2", "changed": ["code"]}
+    assert "rerun with other code" in cluster.cli("work", "compare", "--group", "s").stdout
+    assert answer(cluster, "retry", "--group", "s")["count"] == 0
+    assert answer(cluster, "show", "s-2") == before
+
+    best, worst = answer(cluster, "compare", "--group", "s", "--over", "seed")["groups"]
+    assert (best["parameters"], worst["parameters"], best["with_other_code"]) == ({"lr": 1}, {"lr": 2}, 1)
+    # The losses are 1 and 3, and Student's quantile for one degree of freedom is 12.706.
+    expected = {"mean": 2, "sd": 2**0.5, "low": 2 - 12.706, "high": 2 + 12.706, "count": 2}
+    assert best["values"]["loss"] == pytest.approx(expected, abs=0.001)
+
+    changed = ("--set", "lr=5", "--timeout-s", 99, "--cpus", 0.5)
+    [again] = answer(cluster, "rerun", "s-2", *changed)["items"]
+    assert answer(cluster, "wait", again["work_id"], code=3)["timeout_s"] == 99, "it has the old code"
+    reruns = answer(cluster, "compare", "--group", "s")["reruns"]
+    assert reruns["s-2.3"]["changed"] == ["arguments", "limits", "requirements"] and "s-2.2" not in reruns
+    assert "work rerun s-2.3 --workdir" in cluster.cli("work", "retry", "s-2.3").stderr
+
+
+def test_a_rerun_needs_a_finished_item_and_the_right_to_run_code(cluster):
+    cluster.cli("run", "--id", "later", "--not-before", "+1h", "--", "true")
+    cluster.cli("run", "--id", "after", "--group", "later", "--depends-on", "later", "--", "true")
+    assert "work cancel later" in cluster.cli("work", "rerun", "later", code=2).stderr
+    cluster.cli("work", "cancel", "later")
+    cluster.cli("work", "wait", "after", code=3)
+    assert "{lr}" in cluster.cli("work", "rerun", "later", "--set", "lr=1", code=2).stderr
+    other_type = {"work_type": "sync", "group": "later", "rerun_of": {"work_id": "later"}}
+    assert cluster.post_as("submitter", "/work/add", other_type).status == 422
+    cluster.cli("work", "rerun", "--group", "later", "--", "echo", "mended")
+    cluster.cli("work", "wait", "--group", "later")
+    assert answer(cluster, "show", "after.2")["depends_on"] == ["later.2"]
