@@ -34,7 +34,7 @@ TIERS = {
         "relay/test_thin_link.py",
         "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py", "cli/demo/test_processes.py",
         "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
-        "api/training/test_versions.py", "relay/test_relaying.py",
+        "api/training/test_versions.py", "relay/test_relaying.py", "api/training/test_deleted_files.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",

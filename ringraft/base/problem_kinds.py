@@ -125,6 +125,11 @@ class Kind(StrEnum):
         Area.FILES,
         "The leader cannot write or read a [volume](../datasets.md#volumes), so games may expire late.",
     )
+    DELETION_STALLED = (
+        "deletion_stalled",
+        Area.FILES,
+        "A [deletion](../history.md#deleting) cannot remove its records or free its files.",
+    )
     STORE_FAILING = "store_failing", Area.FILES, "[The object store fails](../failures.md#the-object-store-fails)."
     STORE_SHARED = (
         "store_shared",

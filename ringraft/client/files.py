@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
-from ringraft.client.subject import Subject, given, if_found, part, since_release
+from ringraft.client.subject import given, if_found, part, since_release
+from ringraft.client.training import Deleting
 
 if TYPE_CHECKING:
     from ringraft.responses import files
-    from ringraft.responses.deletion import DataUsage
+    from ringraft.responses.deletion import DataUsage, RunsDeleted
 
 PROBE_S: Final = 10.0
 FIRST_BYTE: Final = {"Range": "bytes=0-0"}
 
 
-class Files(Subject):
+class Files(Deleting):
     """A file is named by its SHA-256."""
 
     async def all(self) -> list[files.File]:
@@ -60,16 +62,30 @@ class Files(Subject):
     async def unpin(self, sha256: str, *, key: str | None = None) -> files.PinChanged:
         return await self._write("/data/unpin", {"sha256": sha256}, key)
 
+    async def note_upload(self, sha256: str) -> None:
+        """Mark a file as the user's own, so that no deletion frees it early. Voters before 0.8 cannot."""
+        try:
+            await since_release("0.8", self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S))
+        except ApiError as error:
+            if error.code != "upgrading":
+                raise
+
     async def status(self) -> files.SyncStatus:
         """The state of replication, and each node's free space."""
         return await self._get("/sync/status")
 
     async def usage(self) -> DataUsage:
-        """The space of each run's games, models, trainer's states and game records, counted now."""
+        """The space of each run's games, models, trainer's states and game records, and of groups, counted now."""
         answer: DataUsage = await since_release("0.7", self._get("/data/usage", recount=True))
         while answer["is_counting"]:
             answer = await self._get("/data/usage")
         return answer
+
+    async def delete_outputs(
+        self, *, groups: Sequence[str] = (), items: Sequence[str] = (), dry_run: bool = False, key: str | None = None
+    ) -> RunsDeleted:
+        """Delete the files that the finished items of some groups have made, or else those of some items."""
+        return await self._delete(given(groups=list(groups) or None, items=list(items) or None, dry_run=dry_run), key)
 
     async def plan(self, *, now: bool = False) -> files.SyncPlan:
         """What replication would copy or remove. With ``now`` it begins."""

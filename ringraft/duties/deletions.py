@@ -1,7 +1,7 @@
 """The leader finishes deletions, and lets the files of deleted runs expire early.
 
-A deletion lists all files that its runs had. What the other runs and the pins have is taken out of that list anew for
-each collection, so a file that has found an owner since keeps its usual time.
+A deletion lists the files that its runs made and that nothing else referred to. What has an owner is taken out of that
+list anew for each collection, so a file that has found one since keeps its usual time.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from ringraft.state.model import Done
 from ringraft.state.payloads import SHA256_BYTES
 from ringraft.state.records import DeletionRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.deletions import all_runs
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +61,7 @@ class Deletions(Duty):
         self._longest_s = Retention.longest(settings).default_s
         self._released: list[DeletionRecord] = []
         self._due_s = 0.0
+        self._fault: str | None = None
 
     async def advance(self) -> None:
         """Take the steps that the request of a deletion has left, because of its time limit or of an election."""
@@ -77,17 +77,18 @@ class Deletions(Duty):
         done = [deletion for deletion in tables.deletions.values() if deletion.is_done] if self.leads() else []
         done = [deletion for deletion in done if not running_backups(tables, deletion.wall_ms)]
         if not done:
-            self._released, replicator.released = [], ()
+            self._released, replicator.released, replicator.release_fault = [], (), None
             return
         if done == self._released and self._clock.monotonic_s() < self._due_s:
             return
         if not replicator.has_settled() or not await self._is_current():
             return
         self._released, self._due_s = done, self._clock.monotonic_s() + COLLECT_EVERY_S
+        self._fault = None
         try:
             owned = await self._owned_files()
         except ArchiveBusy as fault:
-            log.info("the files of deleted runs stay for now action=duty_waits fault=%s", fault)
+            self._note_fault(str(fault))
             owned = None
         released: list[Released] = []
         for deletion in done:
@@ -96,19 +97,22 @@ class Deletions(Duty):
                 released.append(files)
             if self._is_over(deletion, files):
                 await self._try(AdvanceDeletion(deletion.number, are_files_gone=True))
-        replicator.released = tuple(released)
+        replicator.released, replicator.release_fault = tuple(released), self._fault
+
+    def _note_fault(self, fault: str) -> None:
+        log.warning("the files of deleted runs stay for now action=duty_waits fault=%s", fault)
+        self._fault = fault
 
     async def _owned_files(self) -> Sequence[int] | None:
-        """Return the sorted fingerprints of what runs, pins and games have. None if a volume cannot be read now."""
+        """Return the sorted fingerprints of what any owner has. None if a volume cannot be read now."""
         tables, transfers = self._tables, self._transfers
         volumes = VolumeFiles(transfers, self._replicator.objects)
         runs, keys = RunFiles(tables, self._archive, volumes, self._replicator, transfers.files), array("Q")
-        for owner in (*all_runs(tables), *runs.other_owners()):
-            async for batch in runs.of(owner):
-                keys.extend(map(fingerprint, batch.files))
+        async for batch in runs.all():
+            keys.extend(map(fingerprint, batch.files))
         faults = [fault for name, fault in runs.unread.items() if name.hex() not in self._replicator.missing.files]
         if faults:
-            log.warning("the files of deleted runs stay for now action=duty_waits fault=%s", faults[0])
+            self._note_fault(faults[0])
             return None
         return await asyncio.to_thread(_sorted, keys)
 
@@ -121,7 +125,7 @@ class Deletions(Duty):
             try:
                 content = await whole_files.read(self._transfers, self._replicator.objects, name.hex())
             except whole_files.FAULTS as fault:
-                log.warning("a list of deleted files cannot be read action=duty_waits fault=%s", fault)
+                self._note_fault(f"a list of deleted files cannot be read ({fault})")
                 return None
             for number, start in enumerate(range(0, len(content), SHA256_BYTES)):
                 sha256 = content[start : start + SHA256_BYTES]

@@ -20,7 +20,7 @@ from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
-from ringraft.state.training.deletions import kept_for_leagues
+from ringraft.state.training.deletions import models_of_remains
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.pages import items_of
 from ringraft.state.training.volumes import volumes_of
@@ -276,7 +276,8 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
             yield Reference(MODEL, f"an opponent in the league of {loop.key}", _hashes(agents))
             # The recorded league of a paused loop lacks the members that were named since.
             yield _possible(_hashes(settings_of(loop).league or ()))
-    yield _possible(_hex(kept_for_leagues(tables)))
+    for models in models_of_remains(tables):
+        yield _possible(_hex(models))
     for deletion in list(tables.deletions.values()):
         yield _possible(_hex(deletion.lists))
     for schedule in list(tables.schedules.values()):

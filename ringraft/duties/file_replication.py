@@ -89,6 +89,8 @@ class FileReplicator(Duty):
         """As of the last full scan for references."""
         self.released: Sequence[Released] = ()
         """The files of deleted runs, as ``deletions`` has last found them."""
+        self.release_fault: str | None = None
+        """Why it could not find them all."""
         self.ages = GameAges()
         self.volume_fault: str | None = None
         """Why the sealer last failed."""

@@ -1,13 +1,15 @@
-"""Finds all files of each run, also those outside its windows, and adds up their sizes.
+"""Finds who refers to each file and who has made it, and adds up their sizes.
 
-A dataset can list millions of files. The event loop reads one page at a time, and a thread sums up tables of
-fingerprints, which take 20 bytes for a file.
+An *owner* is a run, a group, an item, a game's code, or one of the constants here. A dataset can list millions of
+files. The event loop reads one page at a time, and a thread sums up tables of fingerprints, which take 20 bytes for a
+file.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
 from array import array
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -20,22 +22,24 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ringraft.archive.row import item_of
 from ringraft.data.checkpoints import Origin, state_origin
 from ringraft.data.files import Files
-from ringraft.data.fingerprints import among, fingerprint
+from ringraft.data.fingerprints import among, fingerprint, position
 from ringraft.data.store import NoSuchFile
 from ringraft.data.volumes import VolumeFault, VolumeFiles
-from ringraft.duties.file_references import named_in
+from ringraft.duties.file_references import STAGE_TYPES, named_in
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.duties.retention import Archive
 from ringraft.state.commands import SetGamesFrom
 from ringraft.state.model import Rejected
-from ringraft.state.payloads import sha256_of, unpacked
+from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked
 from ringraft.state.queue.decision import EntryContext
-from ringraft.state.records import GamesPageRecord
+from ringraft.state.records import GamesPageRecord, Item
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations
-from ringraft.state.training.datasets import key_of, pages_of
+from ringraft.state.training import deletions, generations
+from ringraft.state.training.datasets import key_of, pages_of, played_from
 from ringraft.state.training.decide.branch import set_games_from
+from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import TRAINING, versions_of
+from ringraft.state.training.loops import origin_of
 from ringraft.state.training.pages import rows_of
 from ringraft.state.training.results import stored_artifacts
 from ringraft.state.training.volumes import volumes_of
@@ -49,7 +53,12 @@ FILES_AT_ONCE: Final = 500
 ITEMS_AT_ONCE: Final = 500
 """Archived items in one read."""
 PINS: Final = "pins"
-"""Owns the pinned files. This and ``code_of`` are no keys of runs, which end their variant with a number."""
+UPLOADS: Final = "uploads"
+UNGROUPED: Final = "items without a group"
+ELSEWHERE: Final = "their usual time"
+STANDING: Final = "schedules and campaigns"
+"""These and ``code_of`` are no keys of runs, which end their variant with a number."""
+GAME_TYPES: Final = STAGE_TYPES | {"tournament"}
 
 
 class Part(IntEnum):
@@ -63,8 +72,11 @@ class Part(IntEnum):
 
 
 class Batch(NamedTuple):
+    owner: str
     part: Part
     files: Sequence[bytes]
+    is_made: bool = False
+    """Whether the owner has made them. What a fork has inherited counts too, or it would outlast the last fork."""
     is_old: bool = False
     """Whether the leader would know by now that they are stored."""
 
@@ -88,46 +100,76 @@ class RunFiles:
         self._state_files: dict[str, list[bytes]] | None = None
         self.unread: dict[bytes, str] = {}
         """Why each volume that was left out could not be read."""
+        self.groups: dict[str, str] = {}
+        """The name of each group among the owners so far."""
 
-    def other_owners(self) -> list[str]:
-        """Return the owners that are no runs."""
-        return [PINS, *map(code_of, sorted(self._tables.games))]
-
-    async def of(self, owner: str) -> AsyncIterator[Batch]:
-        """Yield the files of a run or of one of the ``other_owners``, some more than once."""
-        async for part, files, is_old in self._unsliced(owner):
-            for first in range(0, len(files), FILES_AT_ONCE):
-                yield Batch(part, files[first : first + FILES_AT_ONCE], is_old)
+    async def all(self, singled_out: Collection[str] = ()) -> AsyncIterator[Batch]:
+        """Yield the files of all owners, some more than once. An item is an owner only if it is ``singled_out``."""
+        async for batch in self._unsliced(singled_out):
+            for first in range(0, len(batch.files), FILES_AT_ONCE):
+                yield batch._replace(files=batch.files[first : first + FILES_AT_ONCE])
                 await asyncio.sleep(0)
 
-    async def _unsliced(self, owner: str) -> AsyncIterator[Batch]:
+    async def _unsliced(self, singled_out: Collection[str]) -> AsyncIterator[Batch]:
         tables = self._tables
-        if owner == PINS:
-            yield Batch(Part.RECORDS, list(tables.pins))
-            return
-        if (game := next((name for name in tables.games if code_of(name) == owner), None)) is not None:
-            yield Batch(Part.CODE, [version.bundle for version in versions_of(tables, game)])
-            return
-        for batch in _in_state(tables, owner):
+        for batch in list(_outside_runs(tables)):
+            yield batch
+        for key in sorted(deletions.all_runs(tables)):
+            async for batch in self._of_run(key):
+                yield batch
+        # The queue comes first, because an item leaves it only after it has reached the archive.
+        after_seq = -1
+        while items := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
+            for batch in self._of_items(((item, _files_of(item)) for item in items), singled_out):
+                yield batch
+            after_seq = items[-1].spec.seq
+            await asyncio.sleep(0)
+        after: str | None = ""
+        while after is not None:
+            archived, after = await self._archive.read(partial(_archived, after=after))
+            for batch in self._of_items(archived, singled_out):
+                yield batch
+
+    async def _of_run(self, key: str) -> AsyncIterator[Batch]:
+        tables = self._tables
+        for batch in _in_state(tables, key):
             yield batch
             await asyncio.sleep(0)
-        yield Batch(Part.STATES, await self._replaced_states(owner))
+        yield Batch(key, Part.STATES, await self._replaced_states(key), is_made=True)
         # A page that was sealed meanwhile is in one of these.
-        dataset = tables.datasets.get(owner)
-        for volume in () if dataset is None else volumes_of(tables, dataset):
-            yield Batch(Part.GAMES, [volume.sha256])
+        if (dataset := tables.datasets.get(key)) is None:
+            return
+        for volume in volumes_of(tables, dataset):
+            yield Batch(key, Part.GAMES, [volume.sha256], is_made=True)
             try:
                 pages = [] if volume.is_expired else await self._volumes.read(volume)
             except VolumeFault as fault:
                 pages, self.unread[volume.sha256] = [], str(fault)
             for page in pages:
-                yield Batch(Part.GAMES, _files_in(page), is_old=True)
-        for loop_id in [name for name, loop in tables.loops.items() if loop.key == owner]:
-            after: str | None = f"{loop_id}."
-            while after is not None:
-                batches, after = await self._archive.read(partial(_archived, after=after, before=f"{loop_id}/"))
+                for batch in _in_page(key, page, played_from(dataset)):
+                    yield batch._replace(is_old=True)
+
+    def _of_items(self, items: Iterable[tuple[Item, list[Batch]]], singled_out: Collection[str]) -> list[Batch]:
+        """Give the batches of these items their owners, and join them."""
+        joined: dict[tuple[str, Part, bool], list[bytes]] = {}
+        for item, batches in items:
+            if batches and (owner := self._owner_of(item, singled_out)):
                 for batch in batches:
-                    yield batch
+                    joined.setdefault((owner, batch.part, batch.is_made), []).extend(batch.files)
+        return [Batch(owner, part, files, is_made) for (owner, part, is_made), files in joined.items()]
+
+    def _owner_of(self, item: Item, singled_out: Collection[str]) -> str | None:
+        """Return None if the item's files were deleted."""
+        if key := run_of(item):
+            return None if item.end and deletions.is_of_deleted_run(self._tables, item) else key
+        if deletions.has_deleted_outputs(self._tables, item):
+            return None
+        if (owner := deletions.item_owner(item.spec.id)) in singled_out:
+            return owner
+        if (group := item.spec.new.group) is None:
+            return UNGROUPED
+        self.groups[deletions.group_owner(group)] = group
+        return deletions.group_owner(group)
 
     async def _replaced_states(self, key: str) -> list[bytes]:
         """Return this node's files that the run's trainings wrote. No record names a state that was just replaced."""
@@ -152,38 +194,78 @@ class RunFiles:
         return None
 
 
+def run_of(item: Item) -> str:
+    """Return the key of the run that an item is a part of, or an empty string.
+
+    A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
+    """
+    new, origin = item.spec.new, origin_of(item.spec)
+    is_part = new.experiment or new.work_type in ("selfplay", TRAINING) or (origin is not None and origin.loop)
+    return key_of(new) if is_part else ""
+
+
+def _outside_runs(tables: Tables) -> Iterator[Batch]:
+    yield Batch(PINS, Part.RECORDS, list(tables.pins))
+    yield Batch(UPLOADS, Part.RECORDS, list(tables.uploads))
+    for game in sorted(tables.games):
+        yield Batch(code_of(game), Part.CODE, [version.bundle for version in versions_of(tables, game)], is_made=True)
+    orders: list[Any] = [campaign.order for campaign in tables.campaigns.values()]
+    for order in (*orders, *(schedule.order.item for schedule in tables.schedules.values())):
+        yield Batch(key_of(order) or STANDING, Part.MODELS, _hashes(named_in(order.config)))
+
+
 def _in_state(tables: Tables, key: str) -> Iterator[Batch]:
     """Yield a run's files that the state's records name."""
     config, lineage, dataset = tables.configs.get(key), tables.lineages.get(key), tables.datasets.get(key)
     if config is not None:
-        yield Batch(Part.MODELS, [model for model in (config.model, *config.former, *config.recalled) if model])
+        yield Batch(key, Part.MODELS, [model for model in (config.model, *config.former, *config.recalled) if model])
     if lineage is not None:
-        yield Batch(Part.MODELS, lineage.models)
-    yield Batch(Part.MODELS, _opponents(tables, key))
-    numbers = iter((0, *generations.numbers(tables, key)))
-    while some := [(key, number) for number in islice(numbers, FILES_AT_ONCE)]:
-        records = list(filter(None, map(tables.generations.get, some)))
-        yield Batch(Part.MODELS, [record.model for record in records])
-        yield Batch(Part.STATES, [sha256 for record in records for sha256 in record.state])
+        yield Batch(key, Part.MODELS, lineage.models)
+    yield Batch(key, Part.MODELS, _opponents(tables, key))
+    yield from _of_generations(tables, key)
+    places = iter((0, *generations.numbers(tables, key)))
+    while some := [(key, number) for number in islice(places, FILES_AT_ONCE)]:
         sampled = (item for sample in filter(None, map(tables.samples.get, some)) for item in sample.items)
-        yield Batch(Part.RECORDS, [file.sha256 for item in sampled for file in item.files])
+        yield Batch(key, Part.RECORDS, [file.sha256 for item in sampled for file in item.files], is_made=True)
     if dataset is not None:
-        yield Batch(Part.STATES, dataset.state)
-        pages = _pages_taken_over(tables, key) if dataset.games_from else None
-        for page in list(pages_of(tables, dataset, 0, dataset.totals.items)) if pages is None else pages:
-            yield Batch(Part.GAMES, _files_in(page))
+        yield Batch(key, Part.STATES, dataset.state, is_made=bool(dataset.state_by))
+        if dataset.games_from:
+            pages, first_played = _pages_taken_over(tables, key), sys.maxsize
+        else:
+            pages, first_played = list(pages_of(tables, dataset, 0, dataset.totals.items)), played_from(dataset)
+        for page in pages:
+            yield from _in_page(key, page, first_played)
+
+
+def _of_generations(tables: Tables, key: str) -> Iterator[Batch]:
+    """Yield a run's models and states, and the models that it keeps if the runs that it descends from are deleted."""
+    left, seen = [(key, sys.maxsize)], set[tuple[str, int]]()
+    while left:
+        run, last = left.pop()
+        numbers = [number for number in generations.numbers(tables, run) if number <= last]
+        places = ((run, number) for number in numbers)
+        while some := list(islice(places, FILES_AT_ONCE)):
+            records = list(filter(None, map(tables.generations.get, set(some) - seen)))
+            seen.update(some)
+            left += ((record.parent_key, record.parent) for record in records if record.parent_key)
+            for is_made in (True, False):
+                alike = [record for record in records if bool(record.work_id) == is_made]
+                yield Batch(key, Part.MODELS, [record.model for record in alike], is_made)
+                states = [sha256 for record in alike if run == key for sha256 in record.state]
+                yield Batch(key, Part.STATES, states, is_made)
 
 
 def _opponents(tables: Tables, key: str) -> list[bytes]:
-    """Return the models that a run's leagues, unfinished campaigns and schedules name."""
+    """Return the models that a run's leagues name."""
     names: list[str] = []
     for name, loop in tables.loops.items():
         if loop.key == key:
             names += settings_of(loop).league or ()
             names += (member.agent for member in tables.leagues[name].league.members) if name in tables.leagues else ()
-    orders: list[Any] = [campaign.order for campaign in tables.campaigns.values() if not campaign.has_ended]
-    orders += [schedule.order.item for schedule in tables.schedules.values()]
-    names += (name for order in orders if key_of(order) == key for name in named_in(order.config))
+    return _hashes(names)
+
+
+def _hashes(names: Iterable[str]) -> list[bytes]:
     return list(filter(None, map(sha256_of, names)))
 
 
@@ -201,24 +283,33 @@ def entry_context(tables: Tables) -> EntryContext:
     return EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch)
 
 
-def _files_in(page: GamesPageRecord) -> list[bytes]:
-    return [sha256 for row in rows_of(page) for sha256, _ in row[3]] if page.items else []
+def _in_page(key: str, page: GamesPageRecord, first_played: int) -> Iterator[Batch]:
+    """The items before the position ``first_played`` may have been imported."""
+    rows, imported = rows_of(page) if page.items else [], max(0, first_played - page.before.items)
+    for some, is_made in ((rows[:imported], False), (rows[imported:], True)):
+        yield Batch(key, Part.GAMES, [sha256 for row in some for sha256, _ in row[3]], is_made)
 
 
-def _archived(connection: sqlite3.Connection, after: str, before: str) -> tuple[list[Batch], str | None]:
-    """Return the files that the next archived items of a loop have stored, and the key after which more follow."""
-    sql = "SELECT key, body FROM item WHERE key > ? AND key < ? AND +work_type != 'plan' ORDER BY key LIMIT ?"
-    rows = connection.execute(sql, (after, before, ITEMS_AT_ONCE)).fetchall()
-    files: dict[Part, list[bytes]] = {part: [] for part in Part}
-    for _, body in rows:
-        item = item_of(body)
-        assert item.end is not None
-        for artifacts in (item.end.artifacts, item.partial_artifacts):
-            part = Part.MODELS if item.spec.new.work_type == TRAINING else Part.RECORDS
-            files[part] += (sha256 for _, sha256 in stored_artifacts(unpacked(artifacts)))
-        if item.checkpoint is not None:
-            files[Part.STATES] += item.checkpoint.kept_files
-    return [Batch(*pair) for pair in files.items()], rows[-1][0] if len(rows) == ITEMS_AT_ONCE else None
+def _files_of(item: Item) -> list[Batch]:
+    """Return what an item has made and what it names, without an owner. A game's finished item needs no inputs."""
+    new, end = item.spec.new, item.end
+    outputs = (item.partial_artifacts, None if end is None else end.artifacts)
+    made = [sha256 for packed in outputs if packed for _, sha256 in stored_artifacts(unpacked(packed))]
+    batches = [Batch("", Part.MODELS if new.work_type == TRAINING else Part.RECORDS, made, is_made=True)]
+    if item.checkpoint is not None:
+        batches.append(Batch("", Part.STATES, item.checkpoint.kept_files, is_made=True))
+    if end is None or not ((new.class_key and new.work_type in GAME_TYPES) or new.work_type == PLAN_TYPE):
+        named = (*named_in(new.config), *named_in(None if end is None else end.result))
+        batches.append(Batch("", Part.RECORDS, _hashes(named)))
+    return [batch for batch in batches if batch.files]
+
+
+def _archived(connection: sqlite3.Connection, after: str) -> tuple[list[tuple[Item, list[Batch]]], str | None]:
+    """Return the next archived items with their files, and the key after which more follow."""
+    sql = "SELECT key, body FROM item WHERE key > ? AND +work_type != ? ORDER BY key LIMIT ?"
+    rows = connection.execute(sql, (after, PLAN_TYPE, ITEMS_AT_ONCE)).fetchall()
+    items = (item_of(body) for _, body in rows)
+    return [(item, _files_of(item)) for item in items], rows[-1][0] if len(rows) == ITEMS_AT_ONCE else None
 
 
 def _checkpoints_by_origin(files: Files) -> dict[str, list[bytes]]:
@@ -239,7 +330,7 @@ class Space:
     by_part: list[int] = field(default_factory=lambda: [0] * len(Part))
     files: int = 0
     shared_bytes: int = 0
-    """Of those that another owner has too."""
+    """Of those that another owner has too, or that came from elsewhere."""
 
     @property
     def size_bytes(self) -> int:
@@ -249,54 +340,74 @@ class Space:
 class Ownership:
     """Which owners have which stored files. Call ``add`` on the event loop, and the other methods in a thread."""
 
-    def __init__(self, owners: Iterable[str]) -> None:
-        self.owners = list(owners)
-        self._numbers = {owner: number for number, owner in enumerate(self.owners)}
+    def __init__(self) -> None:
+        self.owners: dict[str, int] = {}
+        """The number of each owner that has a stored file."""
         self._keys, self._sizes, self._labels = array("Q"), array("Q"), array("I")
 
-    def add(self, owner: str, batch: Batch, sizes: Sequence[int | None]) -> None:
-        label = self._numbers[owner] * len(Part) + batch.part
+    def add(self, batch: Batch, sizes: Sequence[int | None]) -> None:
         for sha256, size_bytes in zip(batch.files, sizes, strict=True):
             if size_bytes is not None:
+                number = self.owners.setdefault(batch.owner, len(self.owners))
                 self._keys.append(fingerprint(sha256))
                 self._sizes.append(size_bytes)
-                self._labels.append(label)
+                self._labels.append(2 * (number * len(Part) + batch.part) + batch.is_made)
 
-    def _rows(self, group_of: Callable[[NDArray[Any]], NDArray[Any]]) -> tuple[NDArray[Any], ...]:
-        """Return the fingerprint, size, group and part of each file in each group of owners, sorted by fingerprint."""
+    def _rows(self, party_of: Callable[[NDArray[Any]], NDArray[Any]]) -> tuple[NDArray[Any], ...]:
+        """Return each file of each party of owners, sorted by fingerprint.
+
+        The columns are the fingerprint, the size, the party, the part, and whether deleting that party frees the file.
+        """
         import numpy as np
 
-        keys, labels = np.asarray(self._keys), np.asarray(self._labels)
-        groups, parts = group_of(labels // len(Part)), labels % len(Part)
-        order = np.lexsort((parts, groups, keys))
+        keys, (labels, is_made) = np.asarray(self._keys), np.divmod(np.asarray(self._labels), 2)
+        parties, parts = party_of(labels // len(Part)), labels % len(Part)
+        order = np.lexsort((parts, parties, keys))
         is_first = np.ones(len(order), bool)
-        is_first[1:] = (np.diff(keys[order]) != 0) | (np.diff(groups[order]) != 0)
+        is_first[1:] = (np.diff(keys[order]) != 0) | (np.diff(parties[order]) != 0)
+        is_made = np.maximum.reduceat(is_made[order], np.flatnonzero(is_first)) > 0
         order = order[is_first]
-        return keys[order], np.asarray(self._sizes)[order], groups[order], parts[order]
+        keys = keys[order]
+        is_shared = among(keys[1:][np.diff(keys) == 0], keys)
+        return keys, np.asarray(self._sizes)[order], parties[order], parts[order], is_made & ~is_shared
 
     def by_owner(self) -> dict[str, Space]:
         import numpy as np
 
-        keys, sizes, owners, parts = self._rows(lambda owners: owners)
-        is_shared = among(keys[1:][np.diff(keys) == 0], keys)
+        _, sizes, owners, parts, is_freed = self._rows(lambda owners: owners)
         count = len(self.owners)
         by_part = np.bincount(owners * len(Part) + parts, sizes, count * len(Part)).reshape(count, len(Part))
-        files, shared = np.bincount(owners, minlength=count), np.bincount(owners, sizes * is_shared, count)
+        files, shared = np.bincount(owners, minlength=count), np.bincount(owners, sizes * ~is_freed, count)
         return {
             owner: Space(list(map(int, by_part[number])), int(files[number]), int(shared[number]))
-            for number, owner in enumerate(self.owners)
+            for owner, number in self.owners.items()
         }
 
-    def without(self, deleted: Collection[str]) -> tuple[Space, dict[str, int]]:
-        """Return what only these owners have, and the bytes that each other owner shares with them."""
+    def unshared(self, files: bytearray, owners: Collection[str]) -> bytearray:
+        """Return those of these joined hashes that only ``owners`` have."""
         import numpy as np
 
-        count, is_deleted = len(self.owners), np.array([owner in deleted for owner in self.owners])
-        keys, sizes, groups, parts = self._rows(lambda owners: np.where(is_deleted[owners], count, owners))
-        is_theirs = groups == count
-        is_freed = is_theirs & ~among(keys[~is_theirs], keys)
-        is_kept = ~is_theirs & among(keys[is_theirs], keys)
+        is_other = np.array([owner not in owners for owner in self.owners], bool)
+        others = np.sort(np.asarray(self._keys)[is_other[np.asarray(self._labels) // (2 * len(Part))]]).data
+        kept = bytearray()
+        for start in range(0, len(files), SHA256_BYTES):
+            if position(others, fingerprint(sha256 := bytes(files[start : start + SHA256_BYTES]))) is None:
+                kept += sha256
+        return kept
+
+    def without(self, deleted: Collection[str]) -> tuple[Space, dict[str, int]]:
+        """Return what deleting these owners frees, and the bytes of theirs that each other owner has.
+
+        ``ELSEWHERE`` has those that they have not made, and that no other owner has.
+        """
+        import numpy as np
+
+        count, is_deleted = len(self.owners), np.array([owner in deleted for owner in self.owners], bool)
+        keys, sizes, parties, parts, is_freed = self._rows(lambda owners: np.where(is_deleted[owners], count, owners))
+        is_theirs = parties == count
+        is_freed &= is_theirs
         freed = Space(list(map(int, np.bincount(parts, sizes * is_freed, len(Part)))), int(is_freed.sum()))
         freed.shared_bytes = int(sizes[is_theirs & ~is_freed].sum())
-        kept = np.bincount(groups, sizes * is_kept, count + 1)
-        return freed, {owner: int(kept[number]) for number, owner in enumerate(self.owners) if kept[number]}
+        is_kept = np.where(is_theirs, ~is_freed & ~among(keys[~is_theirs], keys), among(keys[is_theirs], keys))
+        kept = np.bincount(parties, sizes * is_kept, count + 1)
+        return freed, {owner: int(size) for owner, size in zip((*self.owners, ELSEWHERE), kept, strict=True) if size}

@@ -22,6 +22,7 @@ from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
 from ringraft.base.datadir import Whereabouts
 from ringraft.consensus.base import NotLeader, ProposalError
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
+from ringraft.data.file_set import FileSet
 from ringraft.data.objects import backups
 from ringraft.data.objects.backups import Backup, Part, PartStore
 from ringraft.data.objects.bucket import NoSuchKey, StoreFault
@@ -270,6 +271,19 @@ class StoreUpkeep(Duty):
             return []
         own, *relatives = await self._store.folders()
         return [own, *(folder for folder in relatives if folder in self._settings.data.store_adopts)]
+
+    async def foreign_folders(self) -> list[str]:
+        """The folders whose files and backups this cluster will never delete. Raises StoreFault."""
+        _, *relatives = await self._store.folders()
+        return [folder for folder in relatives if folder not in self._settings.data.store_adopts]
+
+    async def backed_up(self, folder: str) -> FileSet:
+        """The files that a folder's backups refer to. Raises StoreFault."""
+        files = FileSet()
+        for backup in await backups.backups_in(self._bucket, folder):
+            async for some in backups.read_files(self._bucket, backup, self._cache):
+                files.update(some)
+        return files
 
     # Deletion.
 

@@ -61,6 +61,7 @@ from ringraft.state.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
 from ringraft.state.records import VoterTable
+from ringraft.state.training.deletions import loops_of_reused_names
 from ringraft.state.training.games import anchor_of
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import excluded_results
@@ -176,6 +177,7 @@ class Voter:
             self._anchor_of,
             lambda: set_aside(self.replica.machine.tables),
             lambda variant: excluded_results(self.replica.machine.tables, variant),
+            lambda variant: loops_of_reused_names(self.replica.machine.tables, variant),
         )
 
     def _listen(self) -> None:

@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.outcomes import first_few
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
+from ringraft.state.commands import AdvanceDeletion
+from ringraft.state.model import Rejected
+from ringraft.state.queue.decision import EntryContext
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import unlisted
+from ringraft.state.training.decide.deletion import advance
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.volumes import UNSEALED_FILES_MAX
 
@@ -22,6 +27,7 @@ FORECAST_LASTS_S: Final = 3600.0
 """A run's first minutes say little about its week, so receivers are told of a distant forecast only if it stays."""
 WORKER_DISK_S: Final = 60.0
 """A worker gets this long to make room in its cache."""
+DELETION_STALLED_MS: Final = 600_000
 FILES_WARNED: Final = 0.75
 NAMES_SHOWN: Final = 3
 SEE_STATUS: Final = "see ringraft data status"
@@ -122,6 +128,21 @@ def shared_folder(tables: Tables, status: Status, adopted: Sequence[str]) -> Ite
     )
     fix = then_check(f"keep {record.shared_folder}, and add it to data.store_adopts once no other cluster uses it")
     yield Problem(Kind.STORE_SHARED, "", WARNING, cause, fix, "cluster")
+
+
+def stalled_deletions(tables: Tables, release_fault: str | None, now_wall_ms: int) -> Iterator[Problem]:
+    """``release_fault`` is why the leader cannot tell which files may go."""
+    old = [one for one in tables.deletions.values() if now_wall_ms - one.wall_ms > DELETION_STALLED_MS]
+    for deletion in [one for one in old if not one.is_done][:1]:
+        at = EntryContext(tables.index + 1, tables.log_ms, tables.wall_ms, tables.epoch)
+        step = advance(tables, AdvanceDeletion(deletion.number), at)
+        why = step.detail if isinstance(step, Rejected) else "the leader has not taken its next step"
+        cause = f"the deletion of {first_few(deletion.keys) or 'some runs'} has not ended: {why}"
+        fix = "see what still runs with: ringraft work list --state leased"
+        yield Problem(Kind.DELETION_STALLED, "records", WARNING, cause, fix, PAGE, since_wall_ms=deletion.wall_ms)
+    if release_fault is not None and any(one.is_done for one in old):
+        cause = f"the files of deleted runs are not being freed: {release_fault}"
+        yield Problem(Kind.DELETION_STALLED, "files", WARNING, cause, "see ringraft data check", PAGE)
 
 
 def waiting_items(tables: Tables) -> Iterator[Problem]:

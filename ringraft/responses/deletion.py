@@ -17,12 +17,22 @@ class Space(TypedDict):
     records_bytes: int
 
 
-class RunSpace(Space):
-    run: str
+class OwnSpace(Space):
     shared_bytes: int
-    """The part that another run or a pin has too."""
+    """The part that something else refers to, or that came from elsewhere."""
     freed_bytes: int
-    """The rest, which deleting only this run frees."""
+    """The rest, which deleting only this run or group frees."""
+
+
+class RunSpace(OwnSpace):
+    run: str
+
+
+class GroupSpace(OwnSpace):
+    """The outputs and inputs of items that belong to no run."""
+
+    group: str | None
+    """Null for all items without a group."""
 
 
 class DeletedRuns(Cost):
@@ -37,6 +47,8 @@ class DeletedRuns(Cost):
 
 class DataUsage(TypedDict):
     items: list[RunSpace]
+    groups: list[GroupSpace]
+    """The 200 largest."""
     counted_at: Time | None
     """Null until the first count has ended."""
     is_counting: bool
@@ -56,7 +68,7 @@ class DeletedRun(Cost):
 
 class Kept(TypedDict):
     owner: str
-    """A run, `pins`, or a game's code."""
+    """A run, `pins`, `uploads`, a group, a game's code, a folder of the store, or `their usual time`."""
     bytes: int
     why: str
 
@@ -66,6 +78,8 @@ class RunsDeleted(TypedDict):
     """`counting` has changed nothing, and `planned` ends a dry run. The leader finishes what is `deleting`."""
     game: str | None
     runs: list[DeletedRun]
+    outputs: list[str]
+    """The groups and items whose files go, such as `the group sweep1`."""
     already_deleted: list[str]
     freed: Space
     kept_bytes: int

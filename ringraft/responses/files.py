@@ -31,6 +31,10 @@ class Pin(TypedDict):
     at: Time
 
 
+class UploadNoted(TypedDict):
+    sha256: str
+
+
 class PinChanged(TypedDict):
     status: Literal["pinned", "unpinned"]
     sha256: str

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self, TypeVar, dataclass_transform, get_type_hints
 
@@ -86,6 +86,19 @@ def command(tag: str | None, *, since: int = BASELINE, is_keyed: bool = False) -
     return declare
 
 
+class PartOf(Enum):
+    """What a table's key names, or begins with if it is a tuple. A deletion of that removes the record."""
+
+    RUN = auto()
+    LOOP = auto()
+    CAMPAIGN = auto()
+    VARIANT = auto()
+
+
+PARTS: dict[PartOf, list[str]] = {whole: [] for whole in PartOf}
+"""The tags of the records that are declared as a part of each."""
+
+
 class RecordKind(NamedTuple):
     """What ``@stored`` declares."""
 
@@ -109,12 +122,14 @@ StoredType = TypeVar("StoredType", bound=type[Stored])
 
 @dataclass_transform(frozen_default=True)
 def stored(
-    tag: str, *, key: Callable[[Any], Any] = lambda _: "", since: int = BASELINE
+    tag: str, *, key: Callable[[Any], Any] = lambda _: "", since: int = BASELINE, part_of: PartOf | None = None
 ) -> Callable[[StoredType], StoredType]:
     """Declare a kind of record. Without ``key``, its table has at most one. See ``RecordKind``."""
 
     def declare(kind: Any) -> Any:
         kind.declared = RecordKind(tag, key, since)
+        if part_of is not None:
+            PARTS[part_of].append(tag)
         return record(kind)
 
     return declare

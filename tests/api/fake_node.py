@@ -66,6 +66,7 @@ from ringraft.state.commands import Begin, Configure, FormVoters
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Entry, Epoch, Outcome
 from ringraft.state.records import VoterRecord
+from ringraft.state.training.deletions import loops_of_reused_names
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.state.view import rfc3339
@@ -509,6 +510,7 @@ class FakeCluster:
                 node.real_archive,
                 set_aside=lambda: set_aside(replica.machine.tables),
                 excluded=lambda variant: excluded_results(replica.machine.tables, variant),
+                repeating=lambda variant: loops_of_reused_names(replica.machine.tables, variant),
             )
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()

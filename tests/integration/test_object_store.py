@@ -50,7 +50,7 @@ from ringraft.state.model import Command
 from ringraft.state.training import pages
 from tests import forking
 from tests.api import fake_node
-from tests.api.finishing import archive
+from tests.api.finishing import archive, finish
 from tests.breadth import sampled
 from tests.integration.cluster import Cluster, Process, call, clean_environment, fresh, refused_start
 from tests.waiting import eventually, until
@@ -762,13 +762,50 @@ async def test_games_that_are_listed_in_volumes_expire_from_the_store_as_set(lea
     assert len(await volumes.read(volume)) == 3
 
 
+async def played(one, run, *files):
+    """Complete a self-play item of a run, and let it leave the queue."""
+    async with fake_node.ApiClient(one.node) as api:
+        item = {"work_type": "selfplay", "config": {"board_type": "hex8"}, "game_dataset": {"name": run}}
+        await finish(api, item, result={"games": 1}, artifacts=[{"sha256": sha256, "bytes": 100} for sha256 in files])
+    one.cluster.clock.advance_ms(7_200_000)
+    one.cluster.append(Command(Tick()))
+
+
+async def test_a_rehearsals_hold_is_named_with_the_step_that_ends_it(leader, endpoint):
+    def run(*words):
+        environment = clean_environment() | CREDENTIALS | {"AWS_ENDPOINT_URL": endpoint}
+        return asyncio.to_thread(forking.run, "ringraft", *words, environment=environment)
+
+    async def planned():
+        return await one.client.post("/training/delete", {"runs": ["hex8:a"], "dry_run": True})
+
+    one = await leader(retention_s=1e6)
+    one.node.replicator.objects = one.store
+    await played(one, "a", games := await one.put(noise(100)))
+    assert "only backups" in (await run("backup", "remove", one.store.url, "--cluster-id", "c", "--yes")).stderr
+    rehearsal = await leader("r-1.f")
+    await rehearsal.client.post("/data/pin", {"sha256": games})
+    await rehearsal.round()
+    await one.round()
+    answer = await planned()
+    [held] = answer["kept"]
+    assert (answer["freed_at"], held["bytes"]) == (None, 100) and rehearsal.folder in held["owner"]
+    assert any(held["why"] in warning for warning in (await one.client.get("/data/usage"))["warnings"])
+    assert "2 folders" in (await run("backup", "remove", one.store.url, "--cluster-id", "c", "--yes")).stderr
+    step = held["why"].split("'")[1].split()[1:]
+    assert (await run(*step)).returncode == 2 and await rehearsal.keys("backups")
+    assert (await run(*step, "--yes")).returncode == 0
+    assert not await rehearsal.keys("backups") and not await rehearsal.keys("parts") and await one.keys("backups")
+    answer = await planned()
+    assert answer["freed_at"] and (answer["freed"]["bytes"], answer["kept"]) == (100, [])
+
+
 async def test_a_deleted_runs_files_leave_the_store_once_no_kept_backup_has_them(leader, monkeypatch):
     monkeypatch.setattr("ringraft.duties.retention.IDLE_S", -5)
     one = await leader(retention_s=1e6)
     own, shared, upload = [await one.put(noise(100)) for _ in range(3)]
     for run, files in (("a", [own, shared]), ("b", [shared])):
-        items = [{"games": 1, "files": [{"sha256": sha256, "bytes": 100}]} for sha256 in files]
-        await one.client.post(f"/datasets/hex8_2p:{run}/import", {"source": own, "items": items})
+        await played(one, run, *files)
     await one.round()
     assert (await one.client.post("/training/delete", {"runs": ["hex8:a"]}))["status"] == "deleted"
     node = one.node

@@ -125,7 +125,7 @@ async def faulty_workers(run):
 
 @example(
     "files_missing", "disk_filling", "disks_full", "disk_short", "too_many_files", "older_games", "store_failing",
-    "store_keeps_versions", "too_few_copies", "files_unchecked", "store_shared",
+    "store_keeps_versions", "too_few_copies", "files_unchecked", "store_shared", "deletion_stalled",
 )  # fmt: skip
 async def stored_files(run):
     tables, disk = run.tables, {"full_in_s": 60, "is_short": True, "room_bytes": 0}
@@ -142,6 +142,11 @@ async def stored_files(run):
     commit(run, ops.SetStoreFolder(0, "a-b", "a-c", (), "a-b"))
     yield files.shared_folder(tables, status, ())
     yield files.older_games(tables, "a volume cannot be read")
+    for number, is_done in enumerate((False, True)):
+        put(run, "deletion", number, records.DeletionRecord(number, ("gone_2p",), "", (), "admin", 0, is_done))
+    yield files.stalled_deletions(tables, "a volume cannot be read", 3_600_000)
+    for number in (0, 1):
+        put(run, "deletion", number, None)
     await test_rollback.imported(run, "games")
     put(run, "dataset", KEY, replace(tables.datasets[KEY], totals=Totals(1, 1, 0, 2_000_000, 1)))
     yield listed(run, "older_games")

@@ -89,6 +89,7 @@ def of_files(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from files.replication(status)
     yield from files.shared_folder(tables, status, service.node.settings.data.store_adopts)
     yield from files.older_games(tables, replicator.volume_fault)
+    yield from files.stalled_deletions(tables, replicator.release_fault, service.wall_ms())
 
 
 def include_sources(service: Service) -> None:

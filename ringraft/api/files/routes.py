@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
-from ringraft.api.server.leader import commit_verb
+from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -31,9 +31,10 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, STORE_LABEL, Piece, TransferFailed
-from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded
+from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded, UploadNoted
 from ringraft.responses.parts import Page
-from ringraft.state.commands import Op, PinFile, UnpinFile
+from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
+from ringraft.state.model import Command
 from ringraft.state.training.decide.file import NOTE_CHARS_MAX
 from ringraft.state.view import rfc3339
 
@@ -281,6 +282,11 @@ async def pin_or_unpin(call: Call) -> PinChanged:
     return {"status": (await commit_verb(call, verb))["status"], "sha256": call.body["sha256"]}
 
 
+async def note_upload(call: Call) -> UploadNoted:
+    await commit(call, Command(NoteUpload(bytes.fromhex(call.body["sha256"]))))
+    return {"sha256": call.body["sha256"]}
+
+
 async def pins(call: Call) -> Page[Pin]:
     """Return a page of pins, sorted by hash."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
@@ -313,6 +319,10 @@ def _pin_routes() -> list[Route]:
                      "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),
         one("pin", "Pin a file, so that it is never deleted", PIN, "conflict"),
         one("unpin", "Unpin a file", UNPIN, "not_found"),
+        Route("POST", "/data/uploads", note_upload, (Role.SUBMITTER,), "Mark a file as your own upload", "data",
+              doc="No deletion of a run or of a group then frees it early, even if that has made the same bytes.",
+              answers=[Answer(200, "The mark was committed.", UploadNoted)], problems=("upgrading",), writes=True,
+              body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE}),
     ]  # fmt: skip
 
 

@@ -1,8 +1,10 @@
-"""The route that shows the space of each run, and the counts behind it, which may outlast a request."""
+"""The route that shows the space of each run and group, and the counts behind it, which may outlast a request."""
 
 from __future__ import annotations
 
 import asyncio
+import heapq
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from functools import reduce
@@ -10,15 +12,15 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from aiohttp import web
 
+from ringraft.api.files.inventory import Count
 from ringraft.api.files.sync import leader_replicator
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
-from ringraft.data.volumes import VolumeFiles
-from ringraft.duties.run_files import Ownership, Part, RunFiles, Space
+from ringraft.duties.run_files import UNGROUPED, Part, Space
 from ringraft.responses import deletion
-from ringraft.responses.deletion import DataUsage, RunSpace
+from ringraft.responses.deletion import DataUsage, GroupSpace, RunSpace
 from ringraft.state.records import NO_COST
 from ringraft.state.training.decide.cost import plus
 from ringraft.state.training.deletions import all_runs
@@ -29,6 +31,7 @@ T = TypeVar("T")
 WAIT_S: Final = 5.0
 """The longest time that a request waits for a count."""
 COUNTS_MAX: Final = 4
+GROUPS_SHOWN: Final = 200
 RESULT_KEPT_S: Final = 10.0
 """A count whose request has not come back for this long is made again."""
 REST_FACTOR: Final = 20
@@ -68,6 +71,7 @@ class Counts(Generic[T]):
 
 class _Counted(NamedTuple):
     rows: list[RunSpace]
+    groups: list[GroupSpace]
     warnings: list[str]
     wall_ms: int
     due_s: float
@@ -82,21 +86,6 @@ class Usage:
 USAGE: Final = web.AppKey("data_usage", Usage)
 
 
-def run_files(call: Call) -> RunFiles:
-    """Raises Problem if this node is not the leader."""
-    node = call.node
-    volumes = VolumeFiles(node.transfers, node.objects)
-    return RunFiles(node.replica.machine.tables, node.archive, volumes, leader_replicator(call), node.files)
-
-
-def warnings_of(call: Call, files: RunFiles) -> list[str]:
-    """Return why a count may be too low."""
-    warnings = [f"some games are not counted: {fault}" for fault in list(files.unread.values())[:1]]
-    if not leader_replicator(call).has_settled():
-        warnings.append("the nodes are still reporting their files to the leader, so the sizes may be too low")
-    return warnings
-
-
 def space_view(space: Space) -> deletion.Space:
     return {
         "files": space.files,
@@ -108,27 +97,28 @@ def space_view(space: Space) -> deletion.Space:
     }
 
 
+def _sizes(space: Space) -> deletion.OwnSpace:
+    freed_bytes = space.size_bytes - space.shared_bytes
+    return {**space_view(space), "shared_bytes": space.shared_bytes, "freed_bytes": freed_bytes}
+
+
 async def _count(call: Call) -> None:
-    clock = call.node.clock
-    await call.node.replica.wait_archived()
-    began_s, wall_ms, files = clock.monotonic_s(), clock.wall_ms(), run_files(call)
-    runs = sorted(all_runs(call.node.replica.machine.tables))
-    ownership = Ownership([*runs, *files.other_owners()])
-    for owner in ownership.owners:
-        async for batch in files.of(owner):
-            ownership.add(owner, batch, await files.sizes(batch))
-    spaces = await asyncio.to_thread(ownership.by_owner)
-    rows: list[RunSpace] = [
-        {
-            "run": run,
-            **space_view(spaces[run]),
-            "shared_bytes": spaces[run].shared_bytes,
-            "freed_bytes": spaces[run].size_bytes - spaces[run].shared_bytes,
-        }
-        for run in sorted(runs, key=lambda run: -spaces[run].size_bytes)
-    ]
+    clock, count = call.node.clock, Count(call)
+    began_s, wall_ms = clock.monotonic_s(), clock.wall_ms()
+    runs, with_outputs = sorted(all_runs(call.node.replica.machine.tables)), set[str]()
+    async for batch in count.batches():
+        if batch.is_made:
+            with_outputs.add(batch.owner)
+    spaces = defaultdict(Space, await asyncio.to_thread(count.ownership.by_owner))
+    runs.sort(key=lambda run: -spaces[run].size_bytes)
+    rows: list[RunSpace] = [{"run": run, **_sizes(spaces[run])} for run in runs]
+    names: dict[str, str | None] = {UNGROUPED: None, **count.files.groups}
+    owners = (owner for owner in names if owner in with_outputs and spaces[owner].files)
+    largest = heapq.nlargest(GROUPS_SHOWN, owners, key=lambda owner: spaces[owner].size_bytes)
+    groups: list[GroupSpace] = [{"group": names[owner], **_sizes(spaces[owner])} for owner in largest]
+    holds = [f"{owner} holds files: {why}" for owner, why in count.holds.items() if spaces[owner].files]
     due_s = began_s + REST_FACTOR * (clock.monotonic_s() - began_s)
-    call.request.app[USAGE].last = _Counted(rows, warnings_of(call, files), wall_ms, due_s)
+    call.request.app[USAGE].last = _Counted(rows, groups, [*count.warnings(), *holds], wall_ms, due_s)
 
 
 async def usage(call: Call) -> DataUsage:
@@ -141,6 +131,7 @@ async def usage(call: Call) -> DataUsage:
     runs = all_runs(tables)
     return {
         "items": [] if last is None else [row for row in last.rows if row["run"] in runs],
+        "groups": [] if last is None else last.groups,
         "counted_at": None if last is None else rfc3339(last.wall_ms),
         "is_counting": last is before and None in state.counts,
         "deleted": {
@@ -160,7 +151,7 @@ def routes() -> list[Route]:
             "/data/usage",
             usage,
             (Role.READER,),
-            "Get the space that each run takes",
+            "Get the space that each run and group takes",
             "data",
             answers=[Answer(200, "The largest run first. While `is_counting`, ask again for newer sizes.", DataUsage)],
             problems=("conflict", "rate_limited"),

@@ -35,8 +35,9 @@ _SCHEME = re.compile(r"[a-z][a-z0-9]{0,15}://")
 
 
 def is_audited(route: Route) -> bool:
-    """Whether the route changes something and requires the admin or developer role."""
-    return route.is_privileged and route.method not in ("GET", "HEAD") and route.path != PATH
+    """Whether the route changes something and requires the admin or developer role, unless it ``audits_itself``."""
+    changes = route.method not in ("GET", "HEAD") and route.path != PATH
+    return route.is_privileged and changes and not route.audits_itself
 
 
 async def audit_request(call: Call, route: Route, path: str, body: Any, node_id: str) -> None:

@@ -210,7 +210,7 @@ async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalEr
 
 
 def _permitted(call: Call, command: Command) -> Command:
-    is_recorded = call.route is not None and call.route.is_privileged
+    is_recorded = call.route is not None and call.route.is_privileged and not call.route.audits_itself
     return gate.permit(
         call.node.replica.machine.tables,
         call.principal,

@@ -1,15 +1,18 @@
-"""The route that deletes runs or a whole game. ``state.training.deletions`` explains how a deletion works."""
+"""The route that deletes runs, a whole game, or the files of items. ``state.training.deletions`` explains it."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from aiohttp import web
 
-from ringraft.api.files.usage import WAIT_S, Counts, run_files, space_view, warnings_of
+from ringraft.api.files.inventory import Count
+from ringraft.api.files.usage import WAIT_S, Counts, space_view
 from ringraft.api.games import game_catalog, variants
+from ringraft.api.server.audit import audit_request
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
@@ -22,7 +25,7 @@ from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
 from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
 from ringraft.duties.file_replication import COLLECT_EVERY_S
-from ringraft.duties.run_files import PINS, Ownership, Space, code_of, entry_context
+from ringraft.duties.run_files import ELSEWHERE, PINS, UPLOADS, Space, code_of, entry_context, run_of
 from ringraft.games.arguments import TRAINING
 from ringraft.responses.deletion import DeletedRun, Kept, RunsDeleted
 from ringraft.run_key import RunKey
@@ -30,12 +33,13 @@ from ringraft.state.commands import AdvanceDeletion, DeleteRuns
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import Command, Rejected
 from ringraft.state.payloads import SHA256_BYTES, unpacked_map
+from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions, generations
 from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.cost import cost_of_run
-from ringraft.state.training.decide.deletion import LISTS_MAX, unfinished_items, why_not
+from ringraft.state.training.decide.deletion import LISTS_MAX, OUTPUTS_MAX, unfinished_items, why_not
 from ringraft.state.training.loops import live_steps
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.deleted import runs_in_match
@@ -48,9 +52,13 @@ BODY: Final = Object(
         "runs": Field(Array(TRAINING, NAMES_MAX, 1), "Each as `GAME[:NAME]`."),
         "all_variants": Field(Boolean(), "Also delete the runs of those names in the game's other variants."),
         "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code."),
+        "groups": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: groups whose finished items lose their files."),
+        "items": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: the ids of such items."),
         "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
     }
 )
+SUBJECTS: Final = ("runs", "game", "groups", "items")
+KEPT_SHOWN: Final = 200
 DELETE: Final = Verb("training/delete", Role.ADMIN, True, False, Checker(BODY))
 
 
@@ -62,15 +70,31 @@ class Inventory(NamedTuple):
     """The bytes that each other owner has too."""
     lists: tuple[bytes, ...] = ()
     warnings: tuple[str, ...] = ()
+    holds: Mapping[str, str] = {}
+    """As in ``Count``."""
+    makers: frozenset[str] = frozenset()
+    """Those of the deleted owners that have made files."""
 
 
 INVENTORIES: Final[web.AppKey[Counts[Inventory]]] = web.AppKey("deletion_inventories")
 
 
 async def delete(call: Call) -> RunsDeleted:
-    if ("runs" in call.body) == ("game" in call.body):
-        raise Problem("invalid_field", "give either runs or game")
-    command = call.command(DELETE, DeleteRuns(()))
+    """The command brings its own audit entry, so a dry run and a poll leave none. A refusal gets one here."""
+    if sum(name in call.body for name in SUBJECTS) != 1:
+        raise Problem("invalid_field", f"give exactly one of {', '.join(SUBJECTS)}")
+    try:
+        return await _delete(call)
+    except Problem as problem:
+        if problem.code in ("not_found", "conflict") and not call.body.get("dry_run"):
+            assert call.route is not None
+            refusal = {"refused": problem.code, **call.body}
+            await audit_request(call, call.route, call.request.path, refusal, call.service.node_id)
+        raise
+
+
+async def _delete(call: Call) -> RunsDeleted:
+    command = call.command(DELETE, DeleteRuns((), outputs=_outputs_in(call)))
     if isinstance(fitting := fit_to_version(command, call.node.replica.machine.voter_table), Rejected):
         raise problem_from_rejection(fitting)
     await at_leader(call)
@@ -90,6 +114,13 @@ async def delete(call: Call) -> RunsDeleted:
     if inventory is None:
         return answer | {"status": "counting"}
     _check(call.node.replica.machine.tables, op)
+    for owner in (owner for owner in op.outputs if owner not in inventory.makers):
+        if owner not in call.node.replica.machine.tables.deleted_outputs:
+            hint = "the files of a run's items go with that run; see ringraft data usage"
+            raise Problem("not_found", f"{owner} has no files of its own, so nothing was deleted; {hint}")
+        answer["already_deleted"].append(owner)
+    if op.outputs and not inventory.makers:
+        return answer
     answer = _described(call, op, inventory, answer)
     if is_dry_run:
         return answer | {"status": "planned"}
@@ -114,6 +145,9 @@ async def _carry_out(call: Call, op: DeleteRuns, answer: RunsDeleted) -> RunsDel
 
 async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
     """Return the command, and the names under which all is deleted already. Raises Problem."""
+    if outputs := _outputs_in(call):
+        _check_finished(call)
+        return DeleteRuns((), by=call.principal.name, outputs=outputs), []
     if "game" in call.body:
         await call.node.replica.wait_archived()
         return _resolve_game(call, await call.node.archive.read(last_activity))
@@ -133,6 +167,26 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
             ending = group_hint(min(named), living, "add --all-seeds, or name some of its runs") or f"; {hint}"
             raise Problem("not_found", f"there is no run {given}, so nothing was deleted{ending}")
     return DeleteRuns(tuple(sorted(keys)), by=call.principal.name), already_deleted
+
+
+def _outputs_in(call: Call) -> tuple[str, ...]:
+    groups, items = call.body.get("groups", ()), call.body.get("items", ())
+    return tuple(sorted({*map(deletions.group_owner, groups), *map(deletions.item_owner, items)}))
+
+
+def _items_in_queue(call: Call) -> list[Item]:
+    """Return those of the request's items and of its groups."""
+    tables = call.node.replica.machine.tables
+    members = (work_id for group in call.body.get("groups", ()) for work_id in tables.indexes.groups.get(group, ()))
+    return list(filter(None, map(tables.item, (*members, *call.body.get("items", ())))))
+
+
+def _check_finished(call: Call) -> None:
+    for item in _items_in_queue(call):
+        if item.end is None and not run_of(item):
+            selected = f"--group {item.spec.new.group}" if "groups" in call.body else item.spec.work_id
+            fix = f"wait for it, or run 'ringraft work cancel {selected}'"
+            raise Problem("conflict", f"the item {item.spec.work_id} is unfinished: {fix}")
 
 
 def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
@@ -203,24 +257,20 @@ def _check(tables: Tables, op: DeleteRuns) -> None:
 
 
 async def _take_inventory(call: Call, op: DeleteRuns, is_dry_run: bool) -> Inventory:
-    """Count the files of all runs. Unless it is a dry run, store the lists of those that go. Raises Problem."""
-    await call.node.replica.wait_archived()
-    files, deleted = run_files(call), {*op.keys, code_of(op.game)}
-    ownership = Ownership([*sorted(deletions.all_runs(call.node.replica.machine.tables)), *files.other_owners()])
-    lists: list[bytes] = []
-    listed = bytearray()
-    for owner in ownership.owners:
-        async for batch in files.of(owner):
-            ownership.add(owner, batch, await files.sizes(batch))
-            if owner in deleted and not is_dry_run and len(lists) < LISTS_MAX:
-                listed += b"".join(batch.files)
-            if len(listed) >= LISTED_MAX * SHA256_BYTES:
-                lists.append(await _store_list(call, bytes(listed)))
-                listed.clear()
-    if listed:
-        lists.append(await _store_list(call, bytes(listed)))
-    freed, kept = await asyncio.to_thread(ownership.without, deleted)
-    return Inventory(freed, kept, tuple(lists), tuple(warnings_of(call, files)))
+    """Count all files. Unless it is a dry run, store the lists of those that may go. Raises Problem."""
+    count, deleted = Count(call), {*op.keys, *op.outputs, code_of(op.game)}
+    made, makers = bytearray(), set[str]()
+    async for batch in count.batches(op.outputs):
+        if batch.owner in deleted and batch.is_made:
+            makers.add(batch.owner)
+            made += b"" if is_dry_run else b"".join(batch.files)
+    # What another owner has now is not listed, or it would go with that owner although no dry run has said so.
+    listed = await asyncio.to_thread(count.ownership.unshared, made, {*deleted, *count.holds})
+    list_bytes = LISTED_MAX * SHA256_BYTES
+    starts = range(0, len(listed), list_bytes)[:LISTS_MAX]
+    lists = [await _store_list(call, bytes(listed[start : start + list_bytes])) for start in starts]
+    freed, kept = await asyncio.to_thread(count.ownership.without, deleted)
+    return Inventory(freed, kept, tuple(lists), tuple(count.warnings()), count.holds, frozenset(makers))
 
 
 async def _store_list(call: Call, content: bytes) -> bytes:
@@ -241,6 +291,7 @@ def _empty_answer(call: Call) -> RunsDeleted:
         "status": "deleted",
         "game": call.body.get("game"),
         "runs": [],
+        "outputs": [],
         "already_deleted": [],
         "freed": space_view(Space()),
         "kept_bytes": 0,
@@ -257,15 +308,18 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
     kept: list[Kept] = [
         {"owner": owner, "bytes": inventory.kept.get(owner, 0), "why": why}
         for owner in sorted({*living, *inventory.kept}.difference(op.keys))
-        if (why := _why_kept(tables, owner, op.keys)) or owner in inventory.kept
+        if (why := inventory.holds.get(owner) or _why_kept(tables, owner, op.keys)) or owner in inventory.kept
     ]
     for row in kept:
         row["why"] = row["why"] or "it has the same files"
+    if len(kept) > KEPT_SHOWN:
+        kept = sorted(kept, key=lambda row: -row["bytes"])[:KEPT_SHOWN]
     warnings = [*inventory.warnings, *_backup_warnings(call)]
     if namesakes := sorted({other for key in runs for other in _namesakes(tables, key, living)}.difference(op.keys)):
         warnings.append(f"these runs of the same name stay: {first_few(namesakes, variants.NAMES_SHOWN)}")
     return answer | {
         "runs": [_run_view(tables, key) for key in runs],
+        "outputs": [owner for owner in op.outputs if owner in inventory.makers],
         "freed": space_view(inventory.freed),
         "kept_bytes": inventory.freed.shared_bytes,
         "kept": kept,
@@ -294,6 +348,8 @@ def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
     """Return what another owner needs of the runs, or an empty string."""
     if owner == PINS:
         return "they are pinned; 'ringraft data unpin' lets them expire"
+    if owner in (UPLOADS, ELSEWHERE):
+        return "they came from elsewhere, and expire after data.retention_s"
     reasons = []
     parent = generations.ancestry_of(tables, owner).forked_from
     if parent is not None and parent[0] in keys:
@@ -316,6 +372,7 @@ def _freed_wall_ms(call: Call, op: DeleteRuns) -> int:
     used_ms += [tables.lineages[key].newest_wall_ms for key in op.keys if key in tables.lineages]
     used_ms += [tables.games[op.game].added_wall_ms] if op.game in tables.games else []
     used_ms += [now_ms] if unfinished_items(tables, op.keys) else []
+    used_ms += [item.end.wall_ms for item in _items_in_queue(call) if item.end is not None]
     free_ms: float = max(now_ms, max(used_ms, default=now_ms) + max(1000 * IDLE_S, tables.limits.retention_ms))
     if settings.data.store is not None:
         free_ms += 1000 * settings.backup.keep * settings.backup.every_s
@@ -338,7 +395,7 @@ def routes() -> list[Route]:
             "/training/delete",
             delete,
             (Role.ADMIN,),
-            "Delete runs, or a whole game",
+            "Delete runs, a whole game, or the files of items",
             "training",
             answers=[Answer(200, "Repeat the request while the status is `counting`.", RunsDeleted)],
             problems=(
@@ -347,11 +404,13 @@ def routes() -> list[Route]:
             ),
             writes=True,
             body=BODY,
-            body_forms=(
-                {"required": ["runs"], "not": {"required": ["game"]}},
-                {"required": ["game"], "not": {"required": ["runs"]}},
+            audits_itself=True,
+            body_forms=tuple(
+                {"required": [name], "not": {"anyOf": [{"required": [other]} for other in SUBJECTS if other != name]}}
+                for name in SUBJECTS
             ),
             body_example={"runs": ["hex8:baseline"], "dry_run": True},
-            doc="Refused while a loop, campaign, schedule or item uses them. What other runs and pins have stays.",
+            doc="Refused while a loop, campaign, schedule or item uses them. "
+            "Only files that they made, and that nothing else refers to, go early.",
         ),
     ]

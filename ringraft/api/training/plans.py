@@ -269,11 +269,9 @@ class Plans:
         tables = call.node.replica.machine.tables
         if not tables.deleted_runs:
             return False
-        try:
-            key = self._key(first["config"])
-        except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
-            return False  # A step that was added by hand.
-        return is_deleted_plan(tables, key, first)
+        # A step that was added by hand may hold anything.
+        variant, name = self._variant(first["config"]), first["config"].get("name")
+        return bool(variant) and is_deleted_plan(tables, RunKey.join(variant, name if type(name) is str else ""), first)
 
     def _unstarted(self, call: Call) -> list[Step]:
         """The newest plans whose first step is still pending or leased, and therefore not in the archive."""

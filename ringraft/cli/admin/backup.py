@@ -17,7 +17,13 @@ import click
 
 from ringraft.base.scratch import scratch_directory
 from ringraft.base.store_url import SCHEME
-from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup, stored_backups, voter_settings
+from ringraft.cli.admin.stored_backup import (
+    STORE_OPTIONS,
+    local_backup,
+    remove_rehearsal,
+    stored_backups,
+    voter_settings,
+)
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import (
@@ -30,6 +36,7 @@ from ringraft.cli.support.output import (
     render,
     with_output_options,
 )
+from ringraft.cli.support.request import YES
 from ringraft.cli.support.system import require_linux_for_data_directory
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import Body, watchable
@@ -216,6 +223,28 @@ async def list_stored(store: str, store_endpoint: str | None, store_credentials_
     rows = [(url, _at(made_ms), cluster_id) for url, made_ms, cluster_id in found]
     items = [{"url": url, "made_at": made_at, "cluster": cluster_id} for url, made_at, cluster_id in rows]
     render({"items": items}, lambda _: print_table(("URL", "MADE", "CLUSTER"), rows))
+
+
+@backup.command()
+@click.argument("store")
+@click.option("--cluster-id", required=True, metavar="ID", help="The id that the rehearsal was restored with.")
+@options(STORE_OPTIONS)
+@YES
+@with_output_options
+@_in_event_loop
+async def remove(
+    store: str, cluster_id: str, store_endpoint: str | None, store_credentials_file: Path | None, yes: bool
+) -> None:
+    """Remove a rehearsal's backups from an object store.
+
+    They hold the original's files for good. Stop the rehearsal first. STORE is the cluster's data.store.
+
+    \b
+    Examples:
+      ringraft backup remove s3://bucket/prefix --cluster-id rehearsal
+    """
+    url, count = await remove_rehearsal(store, cluster_id, store_endpoint, store_credentials_file, is_confirmed=yes)
+    render({"url": url, "removed": count}, lambda _: echo(f"removed {plural(count, 'backup')} from {url}"))
 
 
 @backup.command()

@@ -10,7 +10,8 @@ import click
 
 from ringraft.base.store_url import SCHEME
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import echo_err, transfer_bar
+from ringraft.cli.support.output import echo_err, plural, transfer_bar
+from ringraft.cli.support.request import ask_confirmation
 
 STORE_OPTIONS = (
     click.option("--store-endpoint", metavar="URL", envvar="RINGRAFT_DATA__STORE_ENDPOINT",
@@ -33,12 +34,16 @@ def _store_errors(credentials_file: Path | None) -> Iterator[None]:
         raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None
 
 
+def _require_store(store: str) -> None:
+    if not store.startswith(SCHEME):
+        raise click.UsageError(f"{store} is no object store; give the cluster's data.store, as s3://bucket/prefix")
+
+
 async def stored_backups(
     store: str, endpoint: str | None, credentials_file: Path | None
 ) -> list[tuple[str, int, str | None]]:
     """The URL, the time in milliseconds and the cluster of each backup in a store, newest first."""
-    if not store.startswith(SCHEME):
-        raise click.UsageError(f"{store} is no object store; give the cluster's data.store, as s3://bucket/prefix")
+    _require_store(store)
     from ringraft.config import aws_variables
     from ringraft.data.objects.access import access_of
     from ringraft.data.objects.backups import find_backups, maker_of
@@ -52,6 +57,25 @@ async def stored_backups(
     return [
         (f"{bucket.access.url}/{one.key}", round(one.made_wall_s * 1000), clusters.get(one.folder)) for one in found
     ]
+
+
+async def remove_rehearsal(
+    store: str, cluster_id: str, endpoint: str | None, credentials_file: Path | None, *, is_confirmed: bool
+) -> tuple[str, int]:
+    """Remove the backups of a copy of a cluster. Returns the URL of their folder, and their number."""
+    _require_store(store)
+    from ringraft.config import aws_variables
+    from ringraft.data.objects.access import access_of
+    from ringraft.data.objects.backups import rehearsal_of, remove_backups
+
+    with _store_errors(credentials_file):
+        access = access_of(store, aws_variables(), endpoint, None, credentials_file)
+        bucket, found = await rehearsal_of(access, cluster_id)
+        url = f"{bucket.access.url}/{found[0].folder}"
+        if not is_confirmed:
+            ask_confirmation(f"Remove {plural(len(found), 'backup')} of the cluster {cluster_id} in {url} for good?")
+        await remove_backups(bucket, found[0].folder)
+    return url, len(found)
 
 
 async def local_backup(

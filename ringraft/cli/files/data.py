@@ -77,6 +77,10 @@ def _print_usage(answer: Answer) -> None:
     rows = [(row["run"], *(size(row[name]) for name in fields)) for row in answer["items"]]
     headings = ("RUN", "GAMES#", "MODELS#", "STATES#", "RECORDS#", "TOTAL#", "SHARED#", "FREED IF DELETED#")
     print_table(headings, rows, empty="there are no runs")
+    if groups := answer.get("groups"):
+        rows = [(row["group"] or "(none)", *(size(row[name]) for name in fields[-3:])) for row in groups]
+        echo("")
+        print_table(("GROUP", *headings[-3:]), rows)
     warn(answer["warnings"])
     deleted = answer["deleted"]
     if deleted["deleting"]:
@@ -97,8 +101,8 @@ commands.read(
 commands.read(
     "usage",
     Files.usage,
-    "Show the space that each run takes.\n\nThe sizes are of one copy of each file. SHARED is what another run or a "
-    "pin has too, so that 'ringraft delete' frees only the rest.",
+    "Show the space that each run and group takes.\n\nThe sizes are of one copy of each file. SHARED is what something "
+    "else refers to or what came from elsewhere, so that 'ringraft delete' frees only the rest.",
     _print_usage,
     example="data usage",
 )

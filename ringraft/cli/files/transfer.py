@@ -13,6 +13,9 @@ from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, plural, printed, render, transfer_bar
+from ringraft.cli.support.reasons import warn
+from ringraft.client import Client, ClientError
+from ringraft.client.files import Files
 
 
 @contextmanager
@@ -44,7 +47,16 @@ async def put(target: Target, file: Path) -> None:
     with local_files(), transfer_bar(file.name) as progress:
         sha256 = await Queue(target.client).put_file(file, progress=progress)
         described = _described(sha256, file)
+    await note_upload(target.client, sha256)
     render(described, printed(sha256))
+
+
+async def note_upload(client: Client, sha256: str) -> None:
+    """An upload needs no leader and takes a worker's token too, so the lack of this mark does not fail it."""
+    try:
+        await Files(client).note_upload(sha256)
+    except ClientError as error:
+        warn([f"the file is stored, but would go with a deleted run that has made the same bytes: {error}"])
 
 
 @click.command()

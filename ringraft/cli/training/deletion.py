@@ -1,4 +1,4 @@
-"""``ringraft delete`` and ``ringraft game delete``: remove runs or a whole game, and free their files."""
+"""``ringraft delete`` and ``ringraft game delete``: remove runs, a whole game, or the files of items."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.sizes import size
 from ringraft.cli.training.loop_selection import Selection
 from ringraft.cli.training.several_loops import LOOPS_READ
+from ringraft.client.files import Files
 from ringraft.client.plans import Loops
 from ringraft.client.training import Datasets, Games, Models
 from ringraft.run_key import RUN_FORM, RunKey
@@ -31,24 +32,41 @@ PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "stat
 
 
 @click.command()
-@click.argument("runs", nargs=-1, required=True, metavar=f"{RUN_FORM}…", shell_complete=completion.configs)
+@click.argument("runs", nargs=-1, metavar=f"[{RUN_FORM}]…", shell_complete=completion.configs)
 @click.option("--all-variants", is_flag=True, help="Also those of these names on the other boards and player counts.")
 @click.option("--all-seeds", is_flag=True, help="Instead, the runs that loop start --seeds has made from these names.")
+@click.option("--group", "groups", multiple=True, metavar="NAME", help="Instead of runs, the files of this group.")
+@click.option("--item", "items", multiple=True, metavar="ID", help="Instead of runs, the files of this item.")
 @DRY_RUN
 @YES
 @cluster_command
 async def delete(
-    target: Target, runs: tuple[str, ...], all_variants: bool, all_seeds: bool, dry_run: bool, yes: bool
+    target: Target,
+    runs: tuple[str, ...],
+    all_variants: bool,
+    all_seeds: bool,
+    groups: tuple[str, ...],
+    items: tuple[str, ...],
+    dry_run: bool,
+    yes: bool,
 ) -> None:
-    """Delete runs, and free their games and models.
+    """Delete runs, or the files of a group or an item.
 
-    It says what goes and what stays, and asks. What forks, leagues, pins and backups need stays. GAME alone is the run
-    without a name; "game delete" deletes a whole game. Requires the admin role.
+    It says what goes and what stays, and asks. It frees only the files that they made and nothing else refers to. GAME
+    alone is the run without a name; "game delete" deletes a whole game. Requires the admin role.
 
     \b
     Examples:
       ringraft delete hex8:wide hex8:narrow --dry-run
+      ringraft delete --group sweep1
     """
+    if sum(map(bool, (runs, groups, items))) != 1 or (not runs and (all_variants or all_seeds)):
+        raise click.UsageError("name runs, or instead give either --group or --item")
+    if not runs:
+        delete_outputs = partial(Files(target.client).delete_outputs, groups=groups, items=items)
+        plan = await delete_outputs(dry_run=True) if dry_run or not yes else None
+        await _confirm_and_delete(plan, delete_outputs, dry_run=dry_run)
+        return
     arguments = [parse_run(text, takes_generation=False) for text in runs]
     names = [argument.run for argument in arguments]
     if all_seeds:
@@ -110,6 +128,7 @@ async def _confirm_and_delete(
         echo_err(*_lines(plan))
         warn(plan["warnings"])
         what = f"the game {plan['game']}" if plan["game"] else ", ".join(row["run"] for row in plan["runs"])
+        what = what or f"the files of {', '.join(plan['outputs'])}"
         ask_confirmation(f"Delete {what} for good?")
     done = await carry_out()
     warn(done["warnings"] if plan is None else ())
@@ -121,8 +140,10 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
     is_plan = answer["status"] == "planned"
     verb = "would delete" if is_plan else "deleted"
     yield from (f"{name} is already deleted" for name in answer["already_deleted"])
-    if answer["already_deleted"] and not answer["runs"]:
+    outputs = answer.get("outputs", ())
+    if answer["already_deleted"] and not (answer["runs"] or outputs):
         return
+    yield from (f"{verb} the files of {owner}" for owner in outputs)
     if answer["game"]:
         yield f"{verb} the game {answer['game']} with its ratings"
     for row in answer["runs"]:

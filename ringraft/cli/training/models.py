@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.cli.files.check import LEADER_S
-from ringraft.cli.files.transfer import local_files
+from ringraft.cli.files.transfer import local_files, note_upload
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
@@ -253,6 +253,7 @@ async def promote(target: Target, run: RunKey, sha256: str | None) -> None:
 
         with local_files():
             sha256 = await put_model(target.client, Path(sha256))
+        await note_upload(target.client, sha256)
     elif SHA256.match(sha256) and not await Files(target.client).exists(sha256):
         message = f"no node has the file {sha256}; nothing was promoted. Give the model's path to upload it"
         raise CommandFailed(ExitCode.NOT_FOUND, message)

@@ -24,7 +24,7 @@ import msgspec
 from ringraft.base.atomic_file import write_durably
 from ringraft.data.objects.access import Access
 from ringraft.data.objects.bucket import Bucket, NoSuchKey, StoreFault
-from ringraft.data.objects.layout import FOLDER
+from ringraft.data.objects.layout import FOLDER, relatives_of
 
 TIME: Final = "%Y%m%dT%H%M%S.%fZ"
 KEY: Final = re.compile(r"(?:\A|/)([0-9a-f]{12}-[0-9a-f]{12})/backups/(\d{8}T\d{6}\.\d{6}Z)\.(backup|files)\Z")
@@ -282,6 +282,32 @@ async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
         if parts := await read_parts(bucket, backup):
             return msgspec.msgpack.decode(await bucket.read(parts[0].key(backup.folder)) or b"", type=Maker)
     return None
+
+
+async def rehearsal_of(access: Access, cluster_id: str) -> tuple[Bucket, list[Backup]]:
+    """The backups of one copy of a cluster, oldest first. Raises StoreFault, also if no relative has any."""
+    bucket, found = await find_backups(access)
+    newest = {one.folder: one for one in reversed(found)}
+    makers = {folder: await maker_of(bucket, backup) for folder, backup in newest.items()}
+    folders = [folder for folder, maker in makers.items() if maker is not None and maker.cluster_id == cluster_id]
+    if len(folders) != 1:
+        choices = "; ".join([await _describe(bucket, backup) for backup in newest.values()])
+        fault = f"{len(folders)} folders with backups of a cluster {cluster_id}"
+        raise StoreFault(f"{access.url} has {fault}, so nothing was removed; give one of these: {choices}")
+    relatives = relatives_of(folders[0], await bucket.folders())
+    if not [one for folder in relatives for one in await backups_in(bucket, folder) if one.size_bytes]:
+        raise StoreFault(f"{cluster_id} has the only backups of its files, so it is no rehearsal; nothing was removed")
+    return bucket, await backups_in(bucket, folders[0])
+
+
+async def remove_backups(bucket: Bucket, folder: str) -> None:
+    """Delete all backups of a folder. Its files stay, because a relative may read them."""
+    found = await backups_in(bucket, folder)
+    # The lists of files go last, because a backup without its list would stop the relatives' collections.
+    await bucket.delete([one.key for one in found])
+    async for page in bucket.pages(f"{folder}/parts"):
+        await bucket.delete([one.key for one in page])
+    await bucket.delete([one.files_key for one in found])
 
 
 async def _describe(bucket: Bucket, backup: Backup) -> str:

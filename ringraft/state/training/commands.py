@@ -32,6 +32,13 @@ class PinFile(Op):
     by: str = ""
 
 
+@command("note_upload", since=12)
+class NoteUpload(Op):
+    """Record that a user has uploaded a file. Result: ``{}``."""
+
+    sha256: bytes
+
+
 @command("unpin_file", since=5, is_keyed=True)
 class UnpinFile(Op):
     """Let a file be collected once nothing else refers to it. Result: ``{status: unpinned, sha256}``."""
@@ -586,6 +593,8 @@ class DeleteRuns(Op):
     game: str = ""
     lists: tuple[bytes, ...] = ()
     by: str = ""
+    outputs: Annotated[tuple[str, ...], Since(12)] = ()
+    """The groups and items whose files go, as in ``DeletedOutputsRecord``."""
 
     def weight(self) -> int:
         return GROUP_WEIGHT

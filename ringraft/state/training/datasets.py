@@ -87,6 +87,11 @@ def key_of(of: NewItem | CampaignOrder) -> str:
     return RunKey.join(of.class_key, of.experiment)
 
 
+def played_from(dataset: DatasetRecord) -> int:
+    """The position from which no item was imported. Before version 12, an import did not record where it ended."""
+    return dataset.imported_end or (dataset.totals.items if any(count for _, count in dataset.imports) else 0)
+
+
 def has_games(tables: TrainingTables, key: str) -> bool:
     """Whether a variant or an experiment has files of games, whatever the agreed version."""
     return key in tables.datasets or (key in tables.configs and bool(tables.configs[key].files))

@@ -1,12 +1,17 @@
 """Deleted runs. This module reads what is left of them, and says how a deletion works as a whole.
 
-1. ``api/training/deletion.py`` stores *lists* of the runs' files (``duties/run_files.py``), and sends ``DeleteRuns``.
+A deletion frees early only what the run itself made, and what nothing else refers to. So does that of a group's or an
+item's files, which removes no record.
+
+1. ``api/training/deletion.py`` stores *lists* of the files that the runs made (``duties/run_files.py``), and sends
+   ``DeleteRuns``.
 2. A run can have too many records for one entry, so ``decide/deletion.py`` removes them in steps, which any leader goes
    on with. Meanwhile no command may use those runs.
 3. The archive keeps its rows, so a voter that was down and a backup need nothing but the state. Readers leave out the
    rows from before a ``DeletedRunRecord``. The results of the run's models still count in the ratings of the others.
 4. The generations that other runs descend from move to a key of their own, the run's *remains*, so its name is free.
-5. ``duties/deletions.py`` lets the listed files expire early, except those that another run or a pin has.
+   Their models stay as long as the remains do.
+5. ``duties/deletions.py`` lets the listed files expire early, except those that anything else refers to.
 """
 
 from __future__ import annotations
@@ -22,6 +27,8 @@ from ringraft.state.training.generations import REMAINS_MARK
 from ringraft.state.training.records import DeletedRunRecord, ResultSelection, TrainingTables
 
 DELETIONS_SINCE: Final = 11
+OWN_FILES_SINCE: Final = 12
+"""Since this version, a deletion spares the names of models that came from elsewhere, and of a fork's ancestors."""
 
 
 def all_runs(tables: TrainingTables) -> set[str]:
@@ -77,6 +84,21 @@ def is_of_deleted_run(tables: TrainingTables, item: Item) -> bool:
     return is_being_deleted(tables, key) or (record is not None and item.spec.seq < record.seq)
 
 
+def group_owner(group: str) -> str:
+    """Return the name under which a group has files. It has a space, so it is no run's key."""
+    return f"the group {group}"
+
+
+def item_owner(work_id: str) -> str:
+    return f"the item {work_id.lower()}"
+
+
+def has_deleted_outputs(tables: TrainingTables, item: Item) -> bool:
+    owners = item_owner(item.spec.id), group_owner(item.spec.new.group or "")
+    records = filter(None, map(tables.deleted_outputs.get, owners))
+    return item.end is not None and any(item.end.wall_ms <= record.wall_ms for record in records)
+
+
 def remains_of(key: str, number: int) -> str:
     """Return the key of the generations that the deletion with this number leaves of a run."""
     variant, name = RunKey.split(key)
@@ -89,36 +111,38 @@ def kept_for_leagues(tables: TrainingTables) -> set[bytes]:
     return {bytes.fromhex(member.agent) for member in members if generations.is_remains(member.run)}
 
 
+def models_of_remains(tables: TrainingTables) -> Iterator[list[bytes]]:
+    for key in list(filter(generations.is_remains, tables.ancestries)):
+        yield [tables.generations[key, number].model for number in generations.numbers(tables, key)]
+
+
 def model_in_use(tables: TrainingTables, variant: str, without: str | None = None) -> Callable[[bytes], bool]:
-    """Return the test whether a pin, a league or a run of the variant has a model. One run can be left out."""
-    runs = [key for key in generations.runs_of(tables, variant) if key != without]
+    """Return the test whether a pin, an upload, a league or a run of the variant has a model. One can be left out."""
+    runs = [key for key in tables.ancestries if RunKey.of(key).variant == variant and key != without]
+    if tables.version < OWN_FILES_SINCE:
+        runs = [key for key in runs if not generations.is_remains(key)]
     leagues = (record.league for name, record in tables.leagues.items() if tables.loops[name].key != without)
     members = {member.agent for league in leagues for member in league.members}
 
     def is_in_use(model: bytes) -> bool:
-        if model in tables.pins or model.hex() in members:
+        if model in tables.pins or model in tables.uploads or model.hex() in members:
             return True
         return any((key, model) in tables.indexes.model_generations for key in runs)
 
     return is_in_use
 
 
-def is_repeated(tables: TrainingTables, record: DeletedRunRecord) -> bool:
-    """Return whether a new run of this name has trained the first model of a deleted one."""
-    key, numbers_of = record.key, tables.indexes.model_generations
-    same = (
-        tables.generations[key, number] for model in record.first_models for number in numbers_of.get((key, model), ())
-    )
-    return any(generation.work_id and generation.wall_ms > record.wall_ms for generation in same)
-
-
 def dropped_results(tables: TrainingTables, variant: str) -> Iterator[ResultSelection]:
-    """Yield the results that no longer count: those of a deleted game, and of loops that a new run plays again.
-
-    A new run with the old name and seed trains the same models. It would inherit their games, and count them twice.
-    """
+    """Yield the results that no longer count, because their game was deleted."""
     if (until_ms := game_deleted_wall_ms(tables, variant)) >= 0:
         yield ResultSelection(until_wall_ms=until_ms + 1)
+
+
+def loops_of_reused_names(tables: TrainingTables, variant: str) -> dict[str, str]:
+    """Return the key of each loop that may have played the same games as a deleted run's (``history.repeats``)."""
+    keys: dict[str, str] = {}
     for record in deleted_in(tables, variant):
-        for loop_id in (*record.repeated_loops, *(record.loops if is_repeated(tables, record) else ())):
-            yield ResultSelection(item=loop_id, until_wall_ms=record.wall_ms + 1)
+        living = (name for name, loop in tables.loops.items() if loop.key == record.key)
+        if len(loops := {*record.repeated_loops, *record.loops, *living}) > 1:
+            keys |= dict.fromkeys(loops, record.key)
+    return keys

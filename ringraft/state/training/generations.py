@@ -55,6 +55,12 @@ def is_remains(key: str) -> bool:
     return REMAINS_MARK in key
 
 
+def deleted_fork_point(tables: TrainingTables, key: str) -> str | None:
+    """The name of the generation that a run is a fork of, if that run was deleted. Its old name may be another's."""
+    parent, number = ancestry_of(tables, key).forked_from or ("", 0)
+    return str(RunKey(*RunKey.split(parent), number)) if is_remains(parent) else None
+
+
 def runs_of(tables: TrainingTables, variant: str) -> list[str]:
     return [key for key in tables.ancestries if RunKey.of(key).variant == variant and not is_remains(key)]
 

@@ -10,6 +10,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.cluster.records import ClusterTables
 from ringraft.state.model import (
     NO_TRAFFIC,
+    PartOf,
     Purpose,
     Since,
     Stored,
@@ -96,7 +97,7 @@ class CampaignOrder:
         return self.games == 0
 
 
-@stored("campaign", key=lambda one: one.campaign_id.lower())
+@stored("campaign", key=lambda one: one.campaign_id.lower(), part_of=PartOf.CAMPAIGN)
 class CampaignRecord(Stored):
     """A campaign and its current status."""
 
@@ -133,7 +134,7 @@ class MatchDetails:
     void: int = 0
 
 
-@stored("tally", key=lambda one: one.campaign_id.lower())
+@stored("tally", key=lambda one: one.campaign_id.lower(), part_of=PartOf.CAMPAIGN)
 class TallyRecord(Stored):
     """A campaign's progress counters. Each state change of an item is counted once."""
 
@@ -271,7 +272,7 @@ class Check:
         return self.reference or self.strongest
 
 
-@stored("strength", key=lambda one: one.key, since=9)
+@stored("strength", key=lambda one: one.key, since=9, part_of=PartOf.RUN)
 class StrengthRecord(Stored):
     """What the leader has found out about a run's models. ``training.protection`` reads it."""
 
@@ -296,7 +297,7 @@ class StopCause(StrEnum):
     BUDGET = "budget"
 
 
-@stored("loop", key=lambda one: one.loop_id, since=7)
+@stored("loop", key=lambda one: one.loop_id, since=7, part_of=PartOf.LOOP)
 class LoopRecord(Stored):
     """A training loop and its status."""
 
@@ -437,7 +438,7 @@ class MemberFault:
     """Whether no such completion has followed the newest failure, so that the fault may be everyone's."""
 
 
-@stored("league", key=lambda one: one.loop_id, since=10)
+@stored("league", key=lambda one: one.loop_id, since=10, part_of=PartOf.LOOP)
 class LeagueRecord(Stored):
     """The league of a loop whose items get an opponent, and its recent scores. ``training.league`` reads it."""
 
@@ -480,7 +481,7 @@ class MeterRecord(Stored):
     holdings: tuple[Holding, ...]
 
 
-@stored("cost", key=lambda one: one.key, since=7)
+@stored("cost", key=lambda one: one.key, since=7, part_of=PartOf.RUN)
 class CostRecord(Stored):
     """What a variant or an experiment has cost."""
 
@@ -494,7 +495,7 @@ class CostRecord(Stored):
     cost: Cost = NO_COST
 
 
-@stored("usage", key=lambda one: one.loop_id, since=7)
+@stored("usage", key=lambda one: one.loop_id, since=7, part_of=PartOf.LOOP)
 class UsageRecord(Stored):
     """What a loop has cost. It changes with every item, so it is not part of the larger ``LoopRecord``."""
 
@@ -539,7 +540,7 @@ TimingEnd: TypeAlias = RunEnd
 """The code's names for these two. The released schemas fix the stored ones, and the fields called ``runs``."""
 
 
-@stored("stage", key=lambda one: (one.key, one.work_type), since=9)
+@stored("stage", key=lambda one: (one.key, one.work_type), since=9, part_of=PartOf.RUN)
 class StageRecord(Stored):
     """The timings of a run's newest items of one work type, on any worker."""
 
@@ -575,7 +576,7 @@ class HeldRecord(Stored):
     """Number of pending items when the throttling began, for display only."""
 
 
-@stored("config", key=lambda one: one.class_key, since=5)
+@stored("config", key=lambda one: one.class_key, since=5, part_of=PartOf.RUN)
 class ConfigRecord(Stored):
     """The promoted model of a variant or an experiment."""
 
@@ -649,7 +650,7 @@ class Health:
     """Those of the failures since the last completed training, newest last."""
 
 
-@stored("dataset", key=lambda one: one.key, since=7)
+@stored("dataset", key=lambda one: one.key, since=7, part_of=PartOf.RUN)
 class DatasetRecord(Stored):
     """The games and the trainer's state of a variant or an experiment. Its models are stored under the same key."""
 
@@ -687,9 +688,11 @@ class DatasetRecord(Stored):
     """The worker (lower-case id) that was granted its newest training."""
     opened: Annotated[tuple[tuple[int, int, int, int], ...], Since(8)] = ()
     """(number, first page, end page, wall_ms) of each volume whose pages are in the state again, oldest first."""
+    imported_end: Annotated[int, Since(12)] = 0
+    """The position after its last imported item. ``datasets.played_from`` reads it."""
 
 
-@stored("volume", key=lambda one: (one.key, one.number), since=8)
+@stored("volume", key=lambda one: (one.key, one.number), since=8, part_of=PartOf.RUN)
 class VolumeRecord(Stored):
     """Older pages of a dataset, which are in a file."""
 
@@ -707,7 +710,7 @@ class VolumeRecord(Stored):
     """True once none of its games is left to expire."""
 
 
-@stored("games_page", key=lambda one: (one.key, one.number), since=7)
+@stored("games_page", key=lambda one: (one.key, one.number), since=7, part_of=PartOf.RUN)
 class GamesPageRecord(Stored):
     """Consecutive items of a dataset."""
 
@@ -752,7 +755,7 @@ class Exclusion:
     """The name by which the file was given, and by which it can be included again."""
 
 
-@stored("exclusions", key=lambda one: one.key, since=8)
+@stored("exclusions", key=lambda one: one.key, since=8, part_of=PartOf.RUN)
 class ExclusionsRecord(Stored):
     """The exclusions of a dataset, oldest first."""
 
@@ -841,7 +844,15 @@ class PinRecord(Stored):
     at_wall_ms: int
 
 
-@stored("lineage", key=lambda one: one.class_key, since=5)
+@stored("upload", key=lambda one: one.sha256, since=12)
+class UploadRecord(Stored):
+    """A file that a user has uploaded. No deletion frees it early, even if a run has made the same bytes."""
+
+    sha256: bytes
+    wall_ms: int
+
+
+@stored("lineage", key=lambda one: one.class_key, since=5, part_of=PartOf.RUN)
 class LineageRecord(Stored):
     """A variant's model history and newest training set. These files are protected from garbage collection."""
 
@@ -870,7 +881,7 @@ class Lag:
     """The games of other models, and of unknown origin."""
 
 
-@stored("generation", key=lambda one: (one.key, one.number), since=8)
+@stored("generation", key=lambda one: (one.key, one.number), since=8, part_of=PartOf.RUN)
 class GenerationRecord(Stored):
     """A model of a variant or an experiment, and its origin."""
 
@@ -905,7 +916,7 @@ class GenerationRecord(Stored):
     lag: Annotated[Lag | None, Since(10)] = None
 
 
-@stored("play_stats", key=lambda one: (one.key, one.generation), since=9)
+@stored("play_stats", key=lambda one: (one.key, one.generation), since=9, part_of=PartOf.RUN)
 class PlayStatsRecord(Stored):
     """The sums of the ``stats`` in a generation's self-play results. Generation 0 has the games without a model."""
 
@@ -935,7 +946,7 @@ class SampledItem:
     files: tuple[SampledFile, ...]
 
 
-@stored("sample", key=lambda one: (one.key, one.generation), since=9)
+@stored("sample", key=lambda one: (one.key, one.generation), since=9, part_of=PartOf.RUN)
 class SampleRecord(Stored):
     """Some of a generation's game records. These files are protected from garbage collection."""
 
@@ -975,7 +986,7 @@ class RunChange:
     """The trainings that were unfinished, which it came too late for."""
 
 
-@stored("run_changes", key=lambda one: one.key, since=9)
+@stored("run_changes", key=lambda one: one.key, since=9, part_of=PartOf.RUN)
 class RunChangesRecord(Stored):
     """The newest changes of a variant or an experiment, oldest first. ``training.changes`` reads them."""
 
@@ -1005,7 +1016,7 @@ class LastMilestone:
     work_ids: tuple[str, ...]
 
 
-@stored("ancestry", key=lambda one: one.key, since=8)
+@stored("ancestry", key=lambda one: one.key, since=8, part_of=PartOf.RUN)
 class AncestryRecord(Stored):
     """What concerns all generations of a variant or an experiment. ``training.generations`` reads it."""
 
@@ -1067,7 +1078,7 @@ class ResultExclusion:
     """For display only, like ``wall_ms`` and ``by``."""
 
 
-@stored("result_exclusions", key=lambda one: one.variant, since=10)
+@stored("result_exclusions", key=lambda one: one.variant, since=10, part_of=PartOf.VARIANT)
 class ResultExclusionsRecord(Stored):
     """The exclusions of a variant's results, oldest first."""
 
@@ -1082,7 +1093,7 @@ class AgentName:
     name: str
 
 
-@stored("agent_names", key=lambda one: one.variant, since=10)
+@stored("agent_names", key=lambda one: one.variant, since=10, part_of=PartOf.VARIANT)
 class AgentNamesRecord(Stored):
     """The names of a variant's models. Items and results keep the hashes, so a name can change."""
 
@@ -1121,13 +1132,21 @@ class DeletedRunRecord(Stored):
     untrained_models: tuple[bytes, ...] = ()
     """Their imported and promoted models. The archive knows those that they trained."""
     first_models: tuple[bytes, ...] = ()
-    """The first model that each of them trained."""
+    """Only version 11 fills this and ``repeated_loops`` (``legacy.deletions``)."""
     loops: tuple[str, ...] = ()
-    """The loops whose results stop counting if a new run repeats them. A run that has a fork adds none."""
+    """Their loops, whose games a new run of this name may play again. ``repeated_loops`` has further ones."""
     repeated_loops: tuple[str, ...] = ()
-    """Those that a later one of these runs has repeated."""
     game_wall_ms: int | None = None
     """For a variant: when its whole game was last deleted."""
+
+
+@stored("deleted_outputs", key=lambda one: one.owner, since=12)
+class DeletedOutputsRecord(Stored):
+    """The files of a group or of an item were deleted. Its items that had finished by then refer to no file."""
+
+    owner: str
+    """From ``deletions.group_owner`` or ``deletions.item_owner``."""
+    wall_ms: int
 
 
 class Offers(NamedTuple):
@@ -1151,6 +1170,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     play_stats: dict[tuple[str, int], PlayStatsRecord]
     samples: dict[tuple[str, int], SampleRecord]
     pins: dict[bytes, PinRecord]
+    uploads: dict[bytes, UploadRecord]
     datasets: dict[str, DatasetRecord]
     game_pages: dict[tuple[str, int], GamesPageRecord]
     volumes: dict[tuple[str, int], VolumeRecord]
@@ -1173,6 +1193,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     meters: dict[str, MeterRecord]
     deletions: dict[int, DeletionRecord]
     deleted_runs: dict[str, DeletedRunRecord]
+    deleted_outputs: dict[str, DeletedOutputsRecord]
 
     def __init__(self, version: int) -> None:
         super().__init__(version)

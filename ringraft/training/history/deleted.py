@@ -22,21 +22,23 @@ def deletion_times(tables: Tables, variant: str) -> dict[str, int]:
 
 async def deleted_models(archive: Archive, tables: Tables, variant: str) -> set[str]:
     """Return the models that deleted runs of a variant have had. Raises ArchiveBusy."""
-    records = deletions.deleted_in(tables, variant)
+    untrained = (model.hex() for record in deletions.deleted_in(tables, variant) for model in record.untrained_models)
+    return {*untrained, *await _trained_by_deleted(archive, tables, variant)}
+
+
+async def _trained_by_deleted(archive: Archive, tables: Tables, variant: str) -> set[str]:
+    times = deletion_times(tables, variant)
 
     def read(connection: sqlite3.Connection) -> set[str]:
-        models = {model.hex() for record in records for model in record.untrained_models}
-        for record in records:
-            sql = "SELECT model FROM trained WHERE config = ? AND at_wall_ms <= ?"
-            models.update(model for (model,) in connection.execute(sql, (record.key, record.wall_ms)))
-        return models
+        sql = "SELECT model FROM trained WHERE config = ? AND at_wall_ms <= ?"
+        return {model for deleted in times.items() for (model,) in connection.execute(sql, deleted)}
 
-    return await archive.read(read) if records else set()
+    return await archive.read(read) if times else set()
 
 
 async def hidden_models(archive: Archive, tables: Tables, variant: str) -> set[str]:
-    """Return the models that only deleted runs have had, and which are therefore not listed. Raises ArchiveBusy."""
-    if not (models := await deleted_models(archive, tables, variant)):
+    """Return the models that deleted runs trained and nothing else has, which are not listed. Raises ArchiveBusy."""
+    if not (models := await _trained_by_deleted(archive, tables, variant)):
         return models
     times = deletion_times(tables, variant)
     trained = await archive.read(lambda connection: origins(connection, variant, times))

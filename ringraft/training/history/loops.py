@@ -24,6 +24,7 @@ from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
+from ringraft.state.training.generations import deleted_fork_point
 from ringraft.state.training.health import use_view
 from ringraft.state.training.lag import window_within
 from ringraft.state.training.loops import campaign_id, live_items, why_delayed, with_new_games
@@ -143,6 +144,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
         **complete_report(config_of(record), report),
         "config": record.key,
+        "forked_from": settings.forked_from and (deleted_fork_point(tables, record.key) or settings.forked_from),
         "threshold": settings.threshold,
         "games": usage.games,
         "unfinished_runs": [],

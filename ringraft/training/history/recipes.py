@@ -128,9 +128,8 @@ def planned_recipe(tables: Tables, key: str, config: Json, game: Description, fo
 def deleted_sources(tables: Tables, loop: LoopRecord) -> Json:
     """Return a loop's ``from`` and ``games_from`` if their runs were deleted. New runs may have those names now."""
     sources, settings = {}, settings_of(loop)
-    parent, number = generations.ancestry_of(tables, loop.key).forked_from or ("", 0)
-    if settings.forked_from and generations.is_remains(parent):
-        sources["from"] = f"{parent}@{number}"
+    if settings.forked_from and (fork_point := generations.deleted_fork_point(tables, loop.key)):
+        sources["from"] = fork_point
     dataset = tables.datasets.get(loop.key)
     if settings.games_from and dataset is not None and not dataset.games_from:
         sources["games_from"] = f"{settings.games_from} (deleted)"

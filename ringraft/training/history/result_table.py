@@ -27,6 +27,7 @@ from ringraft.responses.work import WorkItem
 from ringraft.state.legacy import ids
 from ringraft.state.training.match_counts import Shared
 from ringraft.state.training.result_exclusions import ResultFilter
+from ringraft.training.history.repeats import Repeats
 from ringraft.training.ratings.results import RECORDED, WALL_MS_MAX, WORK_TYPES, GameResult
 from ringraft.training.ratings.sums import Summed
 from ringraft.training.stages.results import results_of
@@ -406,17 +407,26 @@ def covered(
 
 
 def summed(
-    connection: sqlite3.Connection, config: str, rows: range, set_aside: Mapping[str, int], excluded: ResultFilter
+    connection: sqlite3.Connection,
+    config: str,
+    rows: range,
+    set_aside: Mapping[str, int],
+    excluded: ResultFilter,
+    repeats: Repeats | None = None,
 ) -> list[Summed]:
-    """Add up a variant's rated results and controls among these rowids, unless they are set aside or excluded."""
+    """Add up a variant's rated results and controls among these rowids, unless set aside, excluded or repeats."""
     left_out = ",".join(map(str, covered(connection, config, rows, [excluded])[0]))
     # The plus makes SQLite use the range of rowids.
+    counted = f"id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} AND id NOT IN ({left_out})"
+    if repeats is not None and repeats.loops:
+        sql = f"SELECT id, key, pairing, wins, draws, losses, points FROM game_result WHERE {counted}"
+        repeated = repeats.among(connection.execute(sql, (rows.start, rows.stop, config)))
+        counted += f" AND id NOT IN ({','.join(map(str, repeated))})"
     sums = (
         "SELECT pairing, MIN(at_wall_ms) AS first_ms, COUNT(*) AS results, SUM(wins) AS won, SUM(draws) AS drawn, "
         "SUM(losses) AS lost, distinct_games, points, shared, TOTAL(void) AS void_games, "
         f"{_IS_OF_MILESTONE} AS of_milestone, group_concat(point_sums) AS all_sums "
-        f"FROM game_result {_DETAIL} {_POINTS} "
-        f"WHERE id >= ? AND id < ? AND +{_OF_VARIANT} AND at_wall_ms < {_since(set_aside)} AND id NOT IN ({left_out}) "
+        f"FROM game_result {_DETAIL} {_POINTS} WHERE {counted} "
         "GROUP BY pairing, wins + draws + losses, distinct_games, points, shared, of_milestone"
     )
     sql = (

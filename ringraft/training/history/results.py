@@ -18,6 +18,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
 from ringraft.training.history.deleted import hidden_models
+from ringraft.training.history.repeats import Repeats
 from ringraft.training.history.workers import RecentResults
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
 from ringraft.training.ratings.results import GameResult
@@ -53,6 +54,7 @@ class _Rated:
     anchors: Mapping[str, float] = field(default_factory=dict)
     set_aside: Mapping[str, int] = field(default_factory=dict)
     excluded: Sequence[ResultSelection] = ()
+    repeats: Repeats = field(default_factory=lambda: Repeats({}))
     sums: ResultSums = field(default_factory=ResultSums)
     last_row: int = 0
     """The rowid of the last result in the sums."""
@@ -80,13 +82,16 @@ class Results:
         anchor_of: Callable[[str], str | None] = lambda config: None,
         set_aside: Callable[[], Mapping[str, int]] = dict,
         excluded: Callable[[str], Sequence[ResultSelection]] = lambda config: (),
+        repeating: Callable[[str], Mapping[str, str]] = lambda config: {},
     ) -> None:
         """``anchor_of`` returns the agent whose rating is fixed in a variant, or None to use the agent ``random``.
 
         ``set_aside`` returns the lower-case ids of the workers whose results do not count, and the time from which.
         ``excluded`` returns the selections of a variant's results that do not count either.
+        ``repeating`` returns the loops whose results may be ``Repeats``.
         """
         self._anchor_of, self._set_aside, self._excluded = anchor_of, set_aside, excluded
+        self._repeating = repeating
         self._archive = archive
         # Computing ratings from many games takes seconds, so it runs on one separate thread.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
@@ -215,7 +220,7 @@ class Results:
         known = self._known.get(config)
         inputs = (version, self._anchors_of(config), self._set_aside(), self._excluded(config))
         if known is not None and (known.version, known.anchors, known.set_aside, known.excluded) == inputs:
-            return known.ratings
+            return known.ratings if known.repeats.loops == self._repeating(config) else None
         return Ratings() if version[0] == 0 else None
 
     def _start(self, config: str) -> asyncio.Task[Ratings]:
@@ -241,14 +246,16 @@ class Results:
             version = await self._archive.read(partial(result_table.version, config=config))
             # Partly updated sums are invalid, so they return to the cache only when they are complete.
             known, set_aside, excluded = self._known.pop(config, None), self._set_aside(), self._excluded(config)
-            inputs = (version[1], set_aside, excluded)
-            if known is None or (known.version[1], known.set_aside, known.excluded) != inputs:
-                known = _Rated(excluded=excluded, batches={} if known is None else known.batches)
+            loops = self._repeating(config)
+            inputs = (version[1], set_aside, excluded, loops)
+            if known is None or (known.version[1], known.set_aside, known.excluded, known.repeats.loops) != inputs:
+                known = _Rated(excluded=excluded, repeats=Repeats(loops), batches=known.batches if known else {})
             known.version, known.anchors, known.set_aside = version, self._anchors_of(config), set_aside
             newest = await self._archive.read(result_table.last_row)
             read = partial(result_table.summed, config=config, set_aside=set_aside, excluded=ResultFilter(excluded))
             for rows in _parts(known.last_row, newest):
-                await self._on_thread(partial(known.sums.add_sums, await self._archive.read(partial(read, rows=rows))))
+                sums = await self._archive.read(partial(read, rows=rows, repeats=known.repeats))
+                await self._on_thread(partial(known.sums.add_sums, sums))
             known.last_row = newest
             known.ratings = await self._on_thread(partial(_rate, known))
             if len(self._known) >= CACHED_CONFIGS_MAX:

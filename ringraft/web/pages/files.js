@@ -74,6 +74,7 @@ export function view(status, { params }) {
       ),
     ),
     status.usage && spaceByRun(status.usage),
+    status.usage?.groups?.length > 0 && spaceByGroup(status.usage.groups),
     h(
       "div.grid.two-one",
       card(
@@ -101,7 +102,7 @@ export function view(status, { params }) {
 }
 
 function spaceByRun({ items, counted_at: countedAt, deleted, warnings }) {
-  if (countedAt && items.length === 0 && !deleted.waiting_bytes) return null;
+  if (countedAt && items.length === 0 && !deleted.waiting_bytes && warnings.length === 0) return null;
   const notes = [
     countedAt ? `One copy of each file, counted ${ago(countedAt)}` : "Being counted",
     items.length > PAGE_SIZE && `the largest ${PAGE_SIZE} of ${count(items.length)} runs`,
@@ -126,6 +127,25 @@ function spaceByRun({ items, counted_at: countedAt, deleted, warnings }) {
       ],
       items.slice(0, PAGE_SIZE),
       (row) => row.run,
+    ),
+  );
+}
+
+function spaceByGroup(groups) {
+  return card(
+    "Space by group",
+    { id: "group-space", flush: true, aside: groups.length > PAGE_SIZE && h("small", `the largest ${PAGE_SIZE}`) },
+    table(
+      "Space by group",
+      [
+        ["Group", (row) => row.group ?? "(none)"],
+        ["Files", (row) => count(row.files), "number wide"],
+        ["Total", (row) => bytes(row.bytes), "number"],
+        ["Shared", (row) => bytes(row.shared_bytes), "number wide"],
+        ["Freed if deleted", (row) => bytes(row.freed_bytes), "number"],
+      ],
+      groups.slice(0, PAGE_SIZE),
+      (row) => row.group ?? "",
     ),
   );
 }

@@ -2,19 +2,21 @@
 
 from itertools import pairwise
 
+import msgpack
 import pytest
 
 from ringraft.client.admin import BACKUP_LOCK_PREFIX
 from ringraft.duties.deletions import Deletions
 from ringraft.duties.duty import DutyContext
+from ringraft.run_key import RunKey
 from ringraft.state import commands as ops
-from ringraft.state.model import Command, Limits
+from ringraft.state.model import Command, Done, Limits, NewItem
 from ringraft.state.records import VoterRecord
 from ringraft.state.training import pages, volumes
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
 from tests.api.files.keeping import HEX as HEX8
 from tests.api.files.keeping import Cluster, name_of
-from tests.api.files.test_volumes import play, sealer
+from tests.api.files.test_volumes import sealer
 from tests.api.finishing import archive, finish, ok
 from tests.api.training.experiments import HEX, A, B, C, games, generation, lose_match, step
 from tests.wording import Naming
@@ -121,13 +123,35 @@ async def test_a_run_that_repeats_a_deleted_one_does_not_count_its_games_twice(a
     assert (await ratings(api))[f"{A}@8"]["games"] == 20
 
 
-async def test_a_fork_keeps_its_rating_when_a_new_run_repeats_the_start_of_its_deleted_parent(api):
+async def test_a_fork_keeps_its_rating_when_a_new_run_repeats_its_deleted_parent(api):
     await rated_run(api, A, B)
     await fork_of_a(api, 2)
-    before = (await ratings(api))[f"{B}@8"]["elo"]
+    before = (await ratings(api))[f"{B}@8"]
     await delete(api, "hex5:a")
+    for models in ([A], [A, B]):
+        await rated_run(api, *models)
+        after = (await ratings(api))[f"{B}@8"]
+        assert (after["elo"], after["games"]) == (before["elo"], 20)
+        await delete(api, "hex5:a")
+
+
+async def test_an_opponent_keeps_its_rating_when_a_new_run_begins_to_repeat_a_deleted_one(api):
+    await rated_run(api, A, B)
+    await generation(api, "other", C)
+    await games(api, f"{C}@8", f"{B}@8", 30, 10)
+    before = (await ratings(api))[f"{C}@8"]["elo"]
+    await delete(api, "hex5:a")
+    await rated_run(api, A)
+    assert (await ratings(api))[f"{C}@8"]["elo"] == before
+
+
+async def test_a_plan_that_was_added_by_hand_is_found_after_a_deletion(api):
     await generation(api, "a", A)
-    assert (await ratings(api))[f"{B}@8"]["elo"] == before
+    await delete(api, "hex5:a")
+    for config in ({"board_type": 7}, {"board_type": "hex5", "name": [1], "params": 3}, {"num_players": "x"}):
+        step = NewItem("plan", msgpack.packb({"planner": "gauntlet", **config}))
+        work_id = api.node.cluster.append(Command(ops.Add(step))).value["work_id"]
+        assert (await api.get(f"/gauntlet/status?id={work_id}"))[0] == 200
 
 
 async def test_a_run_is_not_deleted_during_its_match(api):
@@ -188,6 +212,18 @@ def stored(label):
     return bytes.fromhex(name_of(label))
 
 
+def complete(cluster, key, work_type, result, artifacts=None, **report):
+    own = {"experiment": RunKey.of(key).name, "has_state": work_type == "training"}
+    work_id, token = cluster.begin(work_type, **own)
+    outcome = cluster.do(ops.Complete(work_id, token, msgpack.packb(result), msgpack.packb(artifacts), **report))
+    assert isinstance(outcome, Done), outcome
+
+
+def play(cluster, numbers, key):
+    for number in numbers:
+        complete(cluster, key, "selfplay", {"games": 2}, [{"sha256": name_of(f"game{number}"), "bytes": 100}])
+
+
 @pytest.fixture
 async def cluster(monkeypatch, tmp_path):
     """A run with 40 files of games, most of them in volumes, and a fork that has the first 10. One file is pinned."""
@@ -197,11 +233,13 @@ async def cluster(monkeypatch, tmp_path):
     cluster.do(ops.Configure(Limits(training_window=2, listed_files_max=6)))
     for number, played in ((1, range(10)), (2, range(10, 40))):
         play(cluster, played, PARENT)
-        model, state = stored(f"model{number}"), (stored(f"state{number}"),)
-        cluster.do(ops.ImportGames(HEX8, "a", model, models=(model,), best=model, state=state))
+        state = (stored(f"state{number}"),), 100
+        complete(cluster, PARENT, "training", {"model": name_of(f"model{number}")}, trainer_state=state)
+        cluster.do(ops.PromoteModel(PARENT, stored(f"model{number}")))
         if number == 1:
             assert cluster.do(ops.Fork(FORK, PARENT, 1)).value["status"] == "forked"
     cluster.do(ops.PinFile(stored("game20")))
+    await cluster.retire()
     await sealer(cluster, tmp_path).run()
     assert {key for key, _ in cluster.tables.volumes} == {PARENT, FORK}
     await cluster.announce(dict.fromkeys(FILES, 2 * HOUR_S))
@@ -244,8 +282,9 @@ async def test_the_space_that_is_shown_as_freed_is_what_expires_also_under_anoth
 async def test_a_file_that_finds_another_use_keeps_its_usual_time(cluster):
     async with ApiClient(cluster.nodes["n1"]) as api:
         await delete(api, "hex8:a")
-    play(cluster, [11, 12, 13, 14], f"{HEX8}:imported")
-    cluster.clock.advance_ms(3 * HOUR_S * 1000)
+    play(cluster, [11, 12, 13, 14], f"{HEX8}:other")
+    await cluster.retire()
+    cluster.clock.advance_ms(HOUR_S * 1000)
     ages_s = dict.fromkeys(FILES, 5 * HOUR_S) | {"model2": 2 * HOUR_S}
     assert await expiring(cluster, **ages_s) == ONLY_PARENTS - {"model2", *GAMES[11:15]}
 

@@ -2,10 +2,11 @@
 
 import asyncio
 import json
+from pathlib import Path
 
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import ok
-from tests.api.training.experiments import A, B, C, generation
+from tests.api.finishing import finish, ok
+from tests.api.training.experiments import HEX, A, B, C, generation
 from tests.wording import Naming
 
 
@@ -33,3 +34,28 @@ async def test_runs_and_a_game_are_deleted_only_with_a_confirmation(run_at):
         assert (await run("delete", "hex5:a"))[:2] == (0, Naming("already deleted"))
         assert (await run("game", "delete", "hex5", "--yes"))[1] == Naming("hex5_2p:c")
         assert await left() == []
+
+
+async def test_a_groups_files_are_deleted_but_not_an_upload_and_a_deleted_parents_model_downloads(run_at, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+
+        def run(*words):
+            return asyncio.to_thread(run_at, node.url, *words)
+
+        (tmp_path / "mine").write_bytes(bytes(1024))
+        upload = (await run("data", "put", str(tmp_path / "mine")))[1].strip()
+        output = node.files.store.put([bytes(2048)], 2048, "output").sha256
+        artifacts = [{"name": sha256, "sha256": sha256} for sha256 in (upload, output)]
+        await finish(api, {"work_type": "job", "group": "sweep"}, result={}, artifacts=artifacts)
+        assert (await run("data", "usage"))[1] == Naming("sweep", "3 KiB")
+        assert (await run("delete", "hex5:a", "--group", "sweep"))[0] == 2
+        stdout = (await run("delete", "--group", "sweep", "--yes"))[1]
+        assert stdout == Naming("files of the group sweep", "1 KiB stay for uploads", "2 KiB in 1 file")
+
+        await generation(api, "a", upload)
+        loop = await ok(api.post("/loop/start", HEX | {"name": "fork", "from": "hex5:a@1", "endless": True}))
+        await run("delete", "hex5:a", "--yes")
+        name = (await ok(api.get(f"/loop/status?id={loop['id']}")))["forked_from"]
+        code, stdout, stderr = await run("model", "download", name, "--to", str(tmp_path / "got"), "--info")
+        assert code == 0 and "~deleted-" in name, stderr
+        assert await asyncio.to_thread(Path(stdout.strip()).read_bytes) == bytes(1024)

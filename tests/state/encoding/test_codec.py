@@ -272,7 +272,10 @@ EVERY_OP_SINCE_11 = (
     ops.AdvanceDeletion(8192, are_files_gone=True),
 )
 """The commands that version 11 introduced or gave a new field."""
-EVERY_OP_SINCE_12 = ()
+EVERY_OP_SINCE_12 = (
+    ops.DeleteRuns((), outputs=("the group sweep",)),
+    ops.NoteUpload(bytes(32)),
+)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -617,6 +620,8 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     tables = machine.tables
     for make in (lambda: ops.DeleteRuns(("gone_2p",)), lambda: ops.AdvanceDeletion(*tables.deletions)):
         machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
+    of_files = (Command(ops.DeleteRuns((), outputs=("the group g",))), Command(ops.NoteUpload(bytes(32))))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_files))
     play_with_a_reservation(machine)
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended

@@ -1,14 +1,16 @@
 """Deleting runs: what is refused, what stays for the others, and that nothing comes back."""
 
-from dataclasses import replace
+from dataclasses import fields, replace
+from itertools import chain
 
 import msgpack
 import pytest
 
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
+from ringraft.state.encoding.versions import KINDS
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import NewItem, Origin, Purpose
+from ringraft.state.model import PARTS, NewItem, Origin, Purpose
 from ringraft.state.records import CampaignOrder, League, LeagueMember, MemberKind, ScheduleOrder
 from ringraft.state.training import deletions, generations, pages
 from ringraft.state.training.decide import deletion
@@ -55,6 +57,12 @@ async def test_a_deleted_run_leaves_one_record_and_its_name_starts_clean(run):
     assert run.tables.datasets[A].totals.games == 4 and not generations.generation(run.tables, A, 1).is_from_state
 
 
+def test_a_record_that_is_stored_by_run_or_loop_declares_it():
+    """Otherwise it would outlast the deletion, and a new run of that name would inherit it."""
+    by_owner = {tag for tag, kind in KINDS.items() if fields(kind)[0].name in ("key", "class_key", "loop_id")}
+    assert by_owner - set(chain(*PARTS.values())) == {"deleted_run", "condition"}, "the latter's key is no run's"
+
+
 def test_a_fork_keeps_its_line_when_the_name_of_its_parent_is_used_again(run):
     run.generations(5)
     run.queue.done(ops.Fork(B, A, 4))
@@ -89,7 +97,7 @@ async def test_the_league_of_a_fork_keeps_the_members_that_its_parent_trained(ru
     agents = [member.agent for member in members]
     assert [member.agent for member in league._earlier_members(run.tables, best, set(), 2)] == agents
     models = {sha(97, number).hex() for number in range(1, 6)}
-    assert len(agents) == 2 and models & set(await referenced(run.tables)) == {best.agent, *agents}
+    assert len(agents) == 2 and models <= set(await referenced(run.tables))
 
 
 def test_a_run_on_the_games_of_a_deleted_one_gets_them_as_its_own(run):

@@ -22,7 +22,7 @@ from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.lock import FLEET_LOCK
 from ringraft.state.tables import Tables
-from ringraft.state.training import changes
+from ringraft.state.training import changes, generations
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.file import is_kept_for_a_run
@@ -125,6 +125,14 @@ def _import(tables: Tables, op: ops.ImportGames) -> Iterator[Act]:
         yield Act(effects.IMPORT_GAMES, f"{len(op.items)} items of games into {key}")
 
 
+def _delete_runs(tables: Tables, op: ops.DeleteRuns) -> Iterator[Act]:
+    yield Act(effects.DELETE, f"deleted the game {op.game}" if op.game else "")
+    for key in op.keys:
+        yield Act(effects.DELETE, f"deleted {key} (generations: {len(generations.numbers(tables, key))})")
+    for owner in op.outputs:
+        yield Act(effects.DELETE, f"deleted the files of {owner}")
+
+
 def _unpin(tables: Tables, op: ops.UnpinFile) -> Iterator[Act]:
     drops_kept = op.sha256 not in tables.pins and is_kept_for_a_run(tables, op.sha256)
     yield Act(effects.DROP_KEPT if drops_kept else effects.UNPIN, op.sha256.hex())
@@ -200,12 +208,13 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.ExcludeMatch: effects.STEER,
     ops.NameAgents: _name_agents,
     ops.DeleteDataset: effects.DELETE,
-    ops.DeleteRuns: effects.DELETE,
+    ops.DeleteRuns: _delete_runs,
     ops.OpenVolume: effects.ADD_WORK,
     ops.AddGame: effects.SHIP_CODE,
     ops.RestoreGame: effects.SHIP_CODE,
     ops.RemoveGame: effects.SHIP_CODE,
     ops.PinFile: effects.ADD_WORK,
+    ops.NoteUpload: effects.ADD_WORK,
     ops.UnpinFile: _unpin,
     # The cluster
     ops.SetPool: effects.RENT,

@@ -26,6 +26,7 @@ from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger
 from ringraft.state.training.decide.promotion import promote_in
 from ringraft.state.training.decide.rollback import rules_for_copy
+from ringraft.state.training.deletions import OWN_FILES_SINCE
 from ringraft.state.training.exclusions import up_to
 from ringraft.state.training.health import NEW_GAMES_SINCE
 from ringraft.state.training.pages import items_of, with_item
@@ -162,6 +163,8 @@ def _copied(
         return exclusions
     next_wall_ms = newest[-1].wall_ms + len(newest[-1].files) if newest else 0
     own = replace(own, totals=totals, first_page=pages[-1].number, end_page=last.number + 1)
+    if tables.version >= OWN_FILES_SINCE:
+        own = replace(own, imported_end=min(end, datasets.played_from(source)))
     records: Records = {("games_page", (own.key, page.number)): page for page in reversed(pages)}
     return records | exclusions | {("dataset", own.key): replace(own, next_wall_ms=next_wall_ms)}
 

@@ -25,7 +25,7 @@ from ringraft.state.training.decide.file import with_models
 from ringraft.state.training.decide.generation import Ledger, without_states
 from ringraft.state.training.decide.promotion import GAMES, awaiting_recall
 from ringraft.state.training.decide.volume import with_closed
-from ringraft.state.training.deletions import DELETIONS_SINCE
+from ringraft.state.training.deletions import DELETIONS_SINCE, OWN_FILES_SINCE
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
@@ -241,6 +241,8 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     items = [Played(min(at.wall_ms, one[0]), *one[1:], origin) for one, origin in given]
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
+    if items and tables.version >= OWN_FILES_SINCE:
+        dataset = replace(dataset, imported_end=dataset.totals.items + len(items))
     if op.state:
         dataset = with_state(dataset, op.state, op.state_bytes, "", at)
     records = _appended(tables, dataset, items)

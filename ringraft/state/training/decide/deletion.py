@@ -6,13 +6,15 @@ first step that the first run still needs, so the state itself says how far a de
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 from typing import Any, Final
 
 from ringraft.run_key import RunKey
-from ringraft.state.model import Done, Op, Rejected
+from ringraft.state.legacy import deletions as legacy
+from ringraft.state.model import PARTS, Done, Op, PartOf, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of
 from ringraft.state.queue import commands as queue_ops
 from ringraft.state.queue.decide.control import key_lifetime
@@ -28,6 +30,7 @@ from ringraft.state.training.records import (
     CANCELLED,
     DONE,
     AncestryRecord,
+    DeletedOutputsRecord,
     DeletedRunRecord,
     DeletionRecord,
     MemberKind,
@@ -45,7 +48,14 @@ GENERATIONS_AT_ONCE: Final = 256
 CANCELLED_MAX: Final = 2000
 MODELS_MAX: Final = 256
 LOOPS_MAX: Final = 256
-"""The most models from elsewhere, first models and loops that are remembered under one name."""
+"""The most models from elsewhere and loops that are remembered under one name."""
+OUTPUTS_MAX: Final = 256
+DELETED_OUTPUTS_MAX: Final = 10_000
+"""The most groups and items of one deletion, and that are remembered. Beyond that, the oldest refer to files again."""
+IN_STEPS: Final = frozenset(
+    {"dataset", "games_page", "volume", "exclusions", "generation", "play_stats", "sample", "ancestry", "config"}
+)
+"""The parts of a run that go by rules of their own, because they can be many or have an order."""
 
 Records = dict[RecordId, Any]
 
@@ -58,7 +68,7 @@ def delete(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Deci
     if (refusal := why_not(tables, op, at)) is not None:
         return refusal
     items, events = _cancelling(tables, op.keys, at)
-    records = _without_beaten_copies(tables, op.keys, at)
+    records = _without_beaten_copies(tables, op.keys, at) | _with_deleted_outputs(tables, op.outputs, at)
     if op.game in tables.games:
         removal = game.remove(tables, ops.RemoveGame(op.game, op.by), at)
         if isinstance(removal, Rejected):
@@ -74,6 +84,13 @@ def delete(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Deci
     return Decision(answer, items, events, records=records, added=1, key_lifetime=key_lifetime(tables, at))
 
 
+def _with_deleted_outputs(tables: TrainingTables, owners: Sequence[str], at: EntryContext) -> Records:
+    records: Records = {("deleted_outputs", owner): DeletedOutputsRecord(owner, at.wall_ms) for owner in owners}
+    others = [(other.wall_ms, owner) for owner, other in tables.deleted_outputs.items() if owner not in owners]
+    oldest = heapq.nsmallest(len(others) + len(records) - DELETED_OUTPUTS_MAX, others)
+    return records | {("deleted_outputs", owner): None for _, owner in oldest}
+
+
 def _place(tables: TrainingTables, key: str) -> tuple[bool, int, str]:
     """A run goes before the one whose games it takes. The newest go first, so that nothing is kept for their sake."""
     plays_its_games = key not in tables.datasets or not tables.datasets[key].games_from
@@ -84,7 +101,10 @@ def _place(tables: TrainingTables, key: str) -> tuple[bool, int, str]:
 def why_not(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Rejected | None:
     """Return why these runs cannot be deleted now, with the next step."""
     keys = set(op.keys)
-    if not (keys or op.game) or "" in keys or len(keys) > RUNS_MAX or any(map(generations.is_remains, keys)):
+    if len(op.outputs) > OUTPUTS_MAX:
+        return Rejected("invalid_field", f"name at most {OUTPUTS_MAX} groups and items")
+    is_empty = not (keys or op.game or op.outputs)
+    if is_empty or "" in keys or len(keys) > RUNS_MAX or any(map(generations.is_remains, keys)):
         return Rejected("invalid_field", f"name a game, or 1 to {RUNS_MAX} runs")
     if len(op.lists) > LISTS_MAX or any(len(sha256) != SHA256_BYTES for sha256 in op.lists):
         return Rejected("invalid_field", f"give at most {LISTS_MAX} lists of files, each by its SHA-256")
@@ -220,6 +240,8 @@ def advance(tables: TrainingTables, op: ops.AdvanceDeletion, at: EntryContext) -
     if deletion.is_done:
         return Decision(Done({"is_done": True}), records={name: None} if op.are_files_gone else {})
     key = deletion.keys[0] if deletion.keys else _unneeded_remains(tables)
+    if key is None and (unneeded := _without_later_remains(tables)):
+        return Decision(Done({"is_done": False}), records=unneeded)
     if key is None:
         return Decision(Done({"is_done": True}), records={name: replace(deletion, is_done=True, wall_ms=at.wall_ms)})
     # Only the follow-up of another run's item can have arrived.
@@ -237,11 +259,30 @@ def advance(tables: TrainingTables, op: ops.AdvanceDeletion, at: EntryContext) -
     return Decision(Done({"is_done": False}), events=events, records=records)
 
 
-def _unneeded_remains(tables: TrainingTables) -> str | None:
-    """Return the remains from which no run descends any more. Those that a deletion is still filling are needed."""
-    unneeded = set(filter(generations.is_remains, tables.ancestries))
+def _filled_remains(tables: TrainingTables) -> set[str]:
+    """Return all remains but those that a deletion is still filling."""
+    remains = set(filter(generations.is_remains, tables.ancestries))
     for deletion in tables.deletions.values():
-        unneeded.difference_update(deletions.remains_of(key, deletion.number) for key in deletion.keys[:1])
+        remains.difference_update(deletions.remains_of(key, deletion.number) for key in deletion.keys[:1])
+    return remains
+
+
+def _without_later_remains(tables: TrainingTables) -> Records:
+    """Remove generations of remains that come after the last one from which a run still descends."""
+    highest = dict.fromkeys(_filled_remains(tables), 0) if tables.version >= deletions.OWN_FILES_SINCE else {}
+    for child in tables.generations.values() if highest else ():
+        if child.parent_key in highest:
+            highest[child.parent_key] = max(highest[child.parent_key], child.parent)
+    for key, last in sorted(highest.items()):
+        if later := [number for number in generations.numbers(tables, key) if number > last]:
+            names = _without_names(tables, key, after=last)
+            return names or {("generation", (key, number)): None for number in later[-GENERATIONS_AT_ONCE:]}
+    return {}
+
+
+def _unneeded_remains(tables: TrainingTables) -> str | None:
+    """Return the remains from which no run descends any more."""
+    unneeded = _filled_remains(tables)
     records = tables.generations.values() if unneeded else ()
     links = {(record.key, record.parent_key) for record in records if record.parent_key}
     while needed := {parent for child, parent in links if parent in unneeded and child not in unneeded}:
@@ -252,7 +293,8 @@ def _unneeded_remains(tables: TrainingTables) -> str | None:
 def _next_step(tables: TrainingTables, deletion: DeletionRecord, key: str, at: EntryContext) -> Records | Rejected:
     """Return the changes of a run's next step. There are none once only its ancestry is left."""
     if generations.is_remains(key):
-        return _without_generations(tables, key)
+        names = _without_names(tables, key) if tables.version >= deletions.OWN_FILES_SINCE else {}
+        return names or _without_generations(tables, key)
     if key in tables.costs and tables.costs[key].holdings:
         return Rejected("conflict", f"{key} has a running attempt, which its deletion waits for")
     if followers := trainers_on(tables, key):
@@ -301,12 +343,9 @@ def _with_remains(tables: TrainingTables, key: str, remains: str) -> Records:
 
 def _without_own_records(tables: TrainingTables, key: str) -> Records:
     """Remove all that a run has besides its dataset, its generations and its ancestry."""
-    names: list[RecordId] = [(kind, key) for kind in ("lineage", "strength", "run_changes", "cost")]
-    names += [("stage", name) for name in sorted(tables.stages) if name[0] == key]
-    for name in _loops_of(tables, key):
-        names += [("loop", name), ("usage", name), ("league", name)]
-    for name in sorted(name for name, campaign in tables.campaigns.items() if key_of(campaign.order) == key):
-        names += [("campaign", name), ("tally", name)]
+    campaigns = {name for name, campaign in tables.campaigns.items() if key_of(campaign.order) == key}
+    names = _parts(tables, PartOf.RUN, {key})
+    names += _parts(tables, PartOf.LOOP, set(_loops_of(tables, key))) + _parts(tables, PartOf.CAMPAIGN, campaigns)
     if key in tables.configs and tables.configs[key].promotions:
         names.append(("config", key))
     # A variant's record without a promotion belongs to all of its runs.
@@ -316,12 +355,23 @@ def _without_own_records(tables: TrainingTables, key: str) -> Records:
     return _removing(tables, names) | _without_names(tables, key)
 
 
+def _parts(tables: TrainingTables, whole: PartOf, owners: Collection[str]) -> list[RecordId]:
+    """Return the records that are declared as parts of these runs, loops, campaigns or variants."""
+    return [
+        (tag, name)
+        for tag in PARTS[whole]
+        if tag not in IN_STEPS
+        for name in sorted(tables.by_kind[tag])
+        if (name[0] if isinstance(name, tuple) else name) in owners
+    ]
+
+
 def _loops_of(tables: TrainingTables, key: str) -> list[str]:
     return sorted(name for name, loop in tables.loops.items() if loop.key == key)
 
 
-def _without_names(tables: TrainingTables, key: str) -> Records:
-    """Drop the names of the models that only this run has."""
+def _without_names(tables: TrainingTables, key: str, after: int = 0) -> Records:
+    """Drop the names of the models that this run has trained after a generation, and that nothing else has."""
     variant = RunKey.of(key).variant
     record = tables.agent_names.get(variant)
     if record is None:
@@ -330,7 +380,10 @@ def _without_names(tables: TrainingTables, key: str) -> Records:
     kept = []
     for entry in record.names:
         model = sha256_of(entry.agent.partition("@")[0]) or b""
-        if (key, model) not in tables.indexes.model_generations or is_in_use(model):
+        numbers = tables.indexes.model_generations.get((key, model), ())
+        if tables.version >= deletions.OWN_FILES_SINCE:
+            numbers = [number for number in numbers if tables.generations[key, number].work_id]
+        if not numbers or numbers[0] <= after or is_in_use(model):
             kept.append(entry)
     if len(kept) == len(record.names):
         return {}
@@ -339,7 +392,7 @@ def _without_names(tables: TrainingTables, key: str) -> Records:
 
 def _without_variant(tables: TrainingTables, key: str) -> Records:
     """Remove what all runs of a variant share, if ``key`` is a variant."""
-    names: list[RecordId] = [("result_exclusions", key), ("agent_names", key)]
+    names = _parts(tables, PartOf.VARIANT, {key})
     names += [("weight", ("config", key)), ("factor", ("curriculum", key)), ("factor", ("config", key))]
     names += [("fault", name) for name in sorted(tables.faults) if name[1] == key]
     return _removing(tables, names)
@@ -354,26 +407,21 @@ def _with_deleted_run(tables: TrainingTables, deletion: DeletionRecord, key: str
     before = tables.deleted_runs.get(key) or DeletedRunRecord(key, 0, 0)
     own = [tables.generations[key, number] for number in generations.numbers(tables, key)]
     untrained = [generation.model for generation in own if not generation.work_id]
-    first = next(([generation.model] for generation in own if generation.work_id and not generation.parent_key), [])
-    earlier_loops, repeated_loops = before.loops, before.repeated_loops
-    if deletions.is_repeated(tables, before):
-        earlier_loops, repeated_loops = (), (*repeated_loops, *earlier_loops)
-    # The ratings of a fork rest on the results of its ancestors, so those must always count.
-    has_forks = deletions.remains_of(key, deletion.number) in tables.ancestries
-    own_loops = [] if has_forks else _loops_of(tables, key)
+    own_loops = _loops_of(tables, key)
     # An earlier leader's clock may have been ahead.
     wall_ms = max(at.wall_ms, before.wall_ms, *(generation.wall_ms for generation in own[-1:]))
-    record = DeletedRunRecord(
-        key,
-        wall_ms,
+    record = replace(
+        before,
+        wall_ms=wall_ms,
         seq=at.index * SEQS_PER_ENTRY + at.added,
         cost=cost.plus(before.cost, cost.cost_of_run(tables, key)),
         untrained_models=tuple(dict.fromkeys((*before.untrained_models, *untrained)))[-MODELS_MAX:],
-        first_models=tuple(dict.fromkeys((*before.first_models, *first)))[-MODELS_MAX:],
-        loops=(*earlier_loops, *own_loops)[-LOOPS_MAX:],
-        repeated_loops=repeated_loops[-LOOPS_MAX:],
+        loops=(*before.loops, *own_loops)[-LOOPS_MAX:],
         game_wall_ms=wall_ms if deletion.game and not RunKey.has_name(key) else before.game_wall_ms,
     )
+    if tables.version < deletions.OWN_FILES_SINCE:
+        has_forks = deletions.remains_of(key, deletion.number) in tables.ancestries
+        record = legacy.with_repeats(tables, before, record, [] if has_forks else own_loops)
     records: Records = {("deleted_run", key): record}
     if key not in tables.deleted_runs and len(tables.deleted_runs) >= DELETED_RUNS_MAX:
         _, oldest = min((other.seq, other.key) for other in tables.deleted_runs.values())

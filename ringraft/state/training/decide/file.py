@@ -18,12 +18,14 @@ from ringraft.state.training.datasets import DATASETS_SINCE, key_of
 from ringraft.state.training.decide.generation import without_kept_state
 from ringraft.state.training.decide.promotion import FORMER_SINCE, without_former
 from ringraft.state.training.games import GAMES_SINCE
-from ringraft.state.training.records import GameRecord, LineageRecord, PinRecord, TrainingTables
+from ringraft.state.training.records import GameRecord, LineageRecord, PinRecord, TrainingTables, UploadRecord
 from ringraft.state.training.results import is_directory_model, trained_model, wants_more_games
 
 PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
+UPLOADS_MAX = 4096
+"""The newest uploads that are remembered."""
 MODEL_HISTORY_MAX = 10
 """The newest models of each variant that are protected from garbage collection, for rollback and as opponents."""
 SET_FILES_MAX = 4096
@@ -48,6 +50,17 @@ def pin(tables: TrainingTables, op: ops.PinFile, at: EntryContext) -> Decision |
     record = PinRecord(op.sha256, op.note, op.by, at.wall_ms)
     events = (("FILE_PINNED", {"sha256": op.sha256.hex(), "by": op.by}),)
     return Decision(answer, events=events, records={("pin", op.sha256): record}, key_lifetime=key_lifetime(tables, at))
+
+
+@decides(ops.NoteUpload)
+def note_upload(tables: TrainingTables, op: ops.NoteUpload, at: EntryContext) -> Decision | Rejected:
+    if len(op.sha256) != SHA256_BYTES:
+        return Rejected("invalid_field", f"sha256 must have {SHA256_BYTES} bytes")
+    records: dict[RecordId, Any] = {("upload", op.sha256): UploadRecord(op.sha256, at.wall_ms)}
+    if op.sha256 not in tables.uploads and len(tables.uploads) >= UPLOADS_MAX:
+        _, oldest = min((upload.wall_ms, upload.sha256) for upload in tables.uploads.values())
+        records["upload", oldest] = None
+    return Decision(Done({}), records=records)
 
 
 @decides(ops.UnpinFile)
