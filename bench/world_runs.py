@@ -82,7 +82,7 @@ class WorldRun:
         judge = replace(self._judge, standing=replace(self._judge.standing, best=best, milestones=schedule))
         if milestone := judge.milestone_matches("", best, games, None):
             self._last_milestone = generation, best
-        return judge.rating_matches("", best, self._earlier, games, generation, None, milestone) + milestone
+        return judge.rating_matches("", best, self._earlier, games, generation, None) + milestone
 
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
         tally = self._draw(candidate, opponent, games)

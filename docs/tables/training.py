@@ -34,7 +34,7 @@ from ringraft.state.training.decide import (
     rollback,
 )
 from ringraft.training.history import workers
-from ringraft.training.planners import checking, cmaes, judging, tournament
+from ringraft.training.planners import budget, checking, cmaes, tournament
 from ringraft.training.ratings import fit
 from ringraft.worker.files import artifacts, checkpoint_files
 from ringraft.worker.process import answers
@@ -112,7 +112,7 @@ DATASETS = {
     "Further files that are listed while no volume can be stored": f"{volumes.UNSEALED_FILES_MAX:,}",
 }
 MATCHES = {
-    "Rating games after one gate": f"{judging.RATING_GAMES_MAX}",
+    "Rating games after one gate": f"{budget.RATING_GAMES_MAX}",
     "Agents in one fit": f"{fit.UNKNOWNS_MAX:,}; a difference across two fits gets a wider interval",
     "Exclusions of a variant's results": (
         f"{result_exclusion.RULES_MAX:,}, and {result_exclusion.BROAD_RULES_MAX} of them without `--item`"

@@ -353,9 +353,20 @@ class Manifest:
         if "selfplay" in by_stage and "match" in self.stages:
             if self.stages["match"].asks_for_gpu or not self.stages["selfplay"].asks_for_gpu:
                 by_stage.setdefault("match", by_stage["selfplay"])
+        if "match" in by_stage and "agents" in self.stages["match"].placeholders:
+            del by_stage["match"]  # Its program runs once for each game.
         if self.rounds and "match" in by_stage:
             by_stage["match"] = math.ceil(by_stage["match"] / self.rounds.games)  # A match is counted in rounds.
         return by_stage
+
+    @property
+    def round_games(self) -> int:
+        """The games that a match really plays for each one that it counts."""
+        if self.rounds is None or "match" not in self.stages:
+            return 1
+        if self.rounds.seats == 2 and "agents" in self.stages["match"].placeholders:
+            return self.rounds.games  # Each game has both sides' points.
+        return 2 * self.rounds.games
 
     @property
     def has_state(self) -> bool:
@@ -392,6 +403,7 @@ def declaration_of(game: Manifest) -> Declaration:
         parallel_games=game.parallel_games,
         item_games={stage: item_games(games) for stage, games in game.parallel_games.items()},
         seats=game.rounds.seats if game.rounds else 0,
+        round_games=game.round_games,
     )
 
 

@@ -539,6 +539,8 @@ class LoopUsage(TypedDict, total=False):
     games: int
     use: GamesUsed | None
     busy_s: dict[str, float]
+    match_share: float | None
+    """The share of that time that went to matches."""
     dollars: float | None
     unpriced_share: float
     traffic: Traffic

@@ -62,7 +62,7 @@ from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
-from ringraft.training.controller.sizes import SIZES, default_origins, size_warnings
+from ringraft.training.controller.sizes import SIZES, default_origins, match_warnings, size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
@@ -197,7 +197,7 @@ class Loops(plans.Plans):
             origins = default_origins(settings, game.loop_defaults, call.body)
         else:
             origins = {name: "as the run had it before" for name in SIZES if name not in call.body}
-        return list(size_warnings(settings, game, items_at_once, origins))
+        return [*size_warnings(settings, game, items_at_once, origins), *match_warnings(settings, game)]
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))

@@ -24,6 +24,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.declaration import as_played
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import name_of, params_of
 from ringraft.training.history.lines import Line
@@ -82,7 +83,8 @@ class Matches(plans.Plans):
         params = {name: value for name, value in first.items() if second.get(name) == value or not configs[1]}
         known, games, players = configs[1] | configs[0], call.body.get("num_games", GAMES), players_of(variant)
         game = game_of_variant(tables, variant)
-        item_games = GAMES_PER_ITEM if game is None else game.declaration.item_games.get("match", GAMES_PER_ITEM)
+        declared = {} if game is None else as_played(game.declaration).item_games
+        item_games = declared.get("match", GAMES_PER_ITEM)
         return {
             "board_type": known.get("board_type", RunKey.of(variant).board_type),
             "num_players": players,

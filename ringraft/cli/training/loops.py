@@ -56,8 +56,9 @@ CHANGES_SHOWN = 5
 STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
-    "endless", "files", "first_generation", "generation", "is_held_back", "name", "next", "num_players", "rated_models",
-    "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs", "unpriced_share", "verdict",
+    "endless", "files", "first_generation", "generation", "is_held_back", "match_share", "name", "next", "num_players",
+    "rated_models", "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs", "unpriced_share",
+    "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -202,7 +203,8 @@ def _run_time_text(report: Report) -> str:
     times = dict(report.get("busy_s", {}))
     if report.get("trainer_plays"):
         times.pop("selfplay", None)
-    return ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in times.items())
+    text = ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in times.items())
+    return text if report.get("match_share") is None else f"{text} ({report['match_share']:.0%} of all)"
 
 
 def _gate_score(entry: Report) -> str | None:

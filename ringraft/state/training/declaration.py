@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgpack
@@ -52,10 +52,26 @@ class Declaration:
     """The games of a full item of those stages. It is stored, so that ``apply`` does not depend on the rule."""
     seats: int = 0
     """In a game for points or of one player, the players of one game. ``players`` then has the two sides of a round."""
+    round_games: int = 1
+    """The games that are really played for each round. Release 0.7 did not store it."""
 
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""
         return self.parallel_games.get(stage, 1) > 1
+
+
+def as_played(declaration: Declaration) -> Declaration:
+    """Return a declaration with its matches as they are played. Release 0.7 stored them otherwise."""
+    if declaration.seats and declaration.round_games == 1:
+        declaration = replace(declaration, round_games=2 * declaration.seats)
+    if "agents" not in declaration.match_placeholders:
+        return declaration
+    # Such a match runs its program once for each game.
+    return replace(
+        declaration,
+        parallel_games={stage: games for stage, games in declaration.parallel_games.items() if stage != "match"},
+        item_games={stage: games for stage, games in declaration.item_games.items() if stage != "match"},
+    )
 
 
 def encode(declaration: Declaration) -> bytes:

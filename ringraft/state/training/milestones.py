@@ -39,6 +39,13 @@ def playing_model(tables: TrainingTables, key: str) -> bytes | None:
     return last.model if any(item is not None and item.end is None for item in items) else None
 
 
+def last_played_wall_ms(tables: TrainingTables, key: str) -> int:
+    """Return when an item of the run's last milestone last ended; 0 if none has, or long ago."""
+    last = generations.ancestry_of(tables, key).milestone
+    items = map(tables.item, () if last is None else last.work_ids)
+    return max((item.end.wall_ms for item in items if item is not None and item.end is not None), default=0)
+
+
 def with_milestone(tables: TrainingTables, ancestry: AncestryRecord, added: Sequence[NewItem]) -> AncestryRecord | None:
     """Return the run's record with the milestone that a step has added. None if it has added none."""
     matches = [new for new in added if _purpose_of(new) is Purpose.MILESTONE]

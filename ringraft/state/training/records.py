@@ -1039,6 +1039,8 @@ class AncestryRecord(Stored):
     """The key and the generation that its first model is a fork of."""
     mixing: Mixing | None = None
     milestone: Annotated[LastMilestone | None, Since(11)] = None
+    pair_games: Annotated[tuple[tuple[bytes, int], ...], Since(12)] = ()
+    """(a hash of two agents, the games that they have been given), the last used last. ``training.books`` counts."""
 
 
 @stored("outlier", key=lambda one: one.node_id.lower(), since=8)

@@ -16,6 +16,7 @@ from ringraft.state.training import generations, lag, loops, milestones, protect
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of, span_of, window_of
 from ringraft.state.training.decide.dataset import DATASETS_MAX
+from ringraft.state.training.declaration import as_played
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.catalog import GAME_REMOVED
@@ -44,10 +45,6 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     loop = loops.loop_of(tables, step)
     if loop is None:
         return standing
-    if standing.milestones is not None:
-        settings = settings_of(loop)
-        schedule = replace(standing.milestones, usual_games=settings.num_games + settings.judge_games)
-        standing = replace(standing, milestones=schedule)
     return replace(
         with_strength(standing, tables, loop),
         has_gate=standing.has_gate and not league.is_exploiter(tables, loop),
@@ -163,12 +160,12 @@ def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], varia
     registered = game_of_variant(tables, variant)
     if registered is None:
         raise ArgumentError(GAME_REMOVED.format(game.name))
-    declared = registered.declaration
+    declared = as_played(registered.declaration)
     return replace(
         standing,
         has_gate=declared.gate,
         program_seats="agents" not in declared.match_placeholders and not declared.seats,
-        takes_first_game="first_game" in declared.match_placeholders,
         parallel_games=declared.parallel_games,
         item_games=declared.item_games,
+        round_games=declared.round_games,
     )

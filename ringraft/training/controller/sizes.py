@@ -1,4 +1,4 @@
-"""Warns of a loop's settings that do not fit the large items of a game with ``parallel_games``."""
+"""Warns of a loop's sizes that do not fit the large items of ``parallel_games``, or that let matches cost too much."""
 
 from __future__ import annotations
 
@@ -8,11 +8,17 @@ from typing import Any, Final
 
 from ringraft.games.item_sizes import ITEMS_PER_GENERATION
 from ringraft.games.loop_settings import GENERATION_GAMES_MAX, LoopSettings
-from ringraft.state.training.declaration import Declaration
+from ringraft.state.training.declaration import Declaration, as_played
+from ringraft.training.planners import budget, milestones
+from ringraft.training.planners.judging import CONTROL_EVERY, CONTROL_GAMES
 
 SMALL_ITEM_SHARE: Final = 0.5
 """Items below this share of a full one lose enough time for a warning."""
 SIZES: Final = ("games_per_item", "num_games", "lead_games", "window", "window_games")
+ENDLESS_GENERATIONS: Final = 30
+"""An endless loop's matches are estimated for so many generations. Their share falls afterwards."""
+TRIAL_GAMES: Final = 400
+"""Matches with fewer games in each generation get no warning, whatever their share. Such a loop is a trial."""
 
 
 def size_warnings(
@@ -30,6 +36,45 @@ def size_warnings(
     for name, fault in _faults(settings, game, items_at_once, is_generation_given="num_games" not in origins):
         origin = f" ({origins[name]})" if name in origins else ""
         yield f"{name} is {settings.value_of(name)}{origin}, {fault}"
+
+
+def match_warnings(settings: LoopSettings, game: Declaration) -> Iterator[str]:
+    """Say what a loop's matches will cost, unless they keep to their share."""
+    game = as_played(game)
+    generations = ENDLESS_GENERATIONS if settings.endless else settings.generations
+    games, selfplay_games = estimate_match_games(settings, game, generations), generations * settings.num_games
+    share = games / (games + selfplay_games)
+    if share <= budget.MATCH_SHARE or games <= TRIAL_GAMES * generations:
+        return
+    played = "that num_games stands for" if game.trainer_plays else "of self-play"
+    cause, lower = "", ["judge_games", "rating_share", *(() if settings.endless else ("final_games",))]
+    if game.round_games > 1:
+        cause, lower = f", because a round has {game.round_games:,} games", [*lower, "match.deals_per_round"]
+    yield (
+        f"in {generations:,} generations, matches will play about {games:,} games for the {selfplay_games:,} {played}, "
+        f"which is {share:.0%} of all{cause}; to keep them to {budget.MATCH_SHARE:.0%}, "
+        f"raise num_games, or lower {', '.join(lower[:-1])} or {lower[-1]}"
+    )
+
+
+def estimate_match_games(settings: LoopSettings, game: Declaration, generations: int) -> int:
+    """Return the games that the matches of a new run really play, if all its models pass their gates."""
+    has_gate = game.gate if settings.gate is None else settings.gate
+    gate_size = settings.judge_games if has_gate else settings.num_players or 2
+    size = budget.generation_size(settings.num_games, gate_size, game.round_games)
+    total = settings.judge_games + (generations - 1) * (gate_size + budget.rating_size(size, settings.rating_share))
+    if settings.rating_share and not game.seats and "agents" not in game.match_placeholders:
+        controls = min(generations, CONTROL_EVERY).bit_length() + max(0, generations // CONTROL_EVERY - 1)
+        total += controls * min(CONTROL_GAMES, size + gate_size)
+    last, due = 0, milestones.FIRST_GENERATIONS
+    while due < generations:
+        total += milestones.count_games(size, due - last, budget.least_milestone(game.round_games, 0))
+        last, due = due, math.ceil(milestones.GROWTH * due)
+    if not settings.endless and generations > 1:
+        at_least = budget.least_milestone(game.round_games, settings.final_games)
+        # The final match takes the place of the quarter against the first model.
+        total += settings.final_games + 0.75 * milestones.count_games(size, generations - last, at_least)
+    return round(total * game.round_games)
 
 
 def default_origins(settings: LoopSettings, defaults: Mapping[str, Any], request: Mapping[str, Any]) -> dict[str, str]:

@@ -74,8 +74,11 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
     """Run the planner. If a round has failed and tries are left, repeat it, and also return the count of tries."""
     config = unpacked_map(item.spec.new.config)
     standing = replace(inputs.read_standing(tables, item, config), is_leader=True)
+    workers = _match_workers(tables, item, Game.of(changed(config, standing.changes)))
+    if (standing.workers or 0) > 1:
+        standing = replace(standing, match_workers=[name for name in workers if name not in standing.set_aside])
     if loop is not None:
-        standing = replace(standing, slots=_match_slots(tables, item, Game.of(changed(config, standing.changes))))
+        standing = replace(standing, slots=sum(tables.nodes[name].slots for name in workers))
     step = compute_step(item.spec.work_id, config, inputs.read_results(tables, item), standing)
     if loop is None or "failed_error" not in step.result:
         return step, None
@@ -94,11 +97,11 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
     return compute_step(item.spec.work_id, again, {}, standing), failed_tries
 
 
-def _match_slots(tables: Tables, step: Item, game: Game) -> int:
-    """Count the slots of the workers that can play the run's matches."""
+def _match_workers(tables: Tables, step: Item, game: Game) -> list[str]:
+    """Return the workers that can play the run's matches."""
     match = _new_item(step, game.item("match", "match", "evaluation", {}))
     shape = ItemSpec("match", 0, with_game(tables, match), None, 0).shape
-    return sum(tables.nodes[node_id].slots for node_id in able_workers(tables, shape))
+    return sorted(able_workers(tables, shape))
 
 
 def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step, fields: Mapping[str, Any]) -> NewItem:

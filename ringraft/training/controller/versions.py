@@ -33,7 +33,7 @@ from ringraft.state.training.loops import TRAINER_PLAYS_SINCE
 from ringraft.training import catalog
 from ringraft.training.catalog import faults_of, registered
 from ringraft.training.controller.orders import order_of
-from ringraft.training.controller.sizes import size_warnings
+from ringraft.training.controller.sizes import match_warnings, size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.planners.loop import Loop
@@ -219,6 +219,8 @@ def _loop_warnings(loop: LoopRecord, current: GameRecord, version: GameRecord) -
     if before.item_games != after.item_games:
         for warning in size_warnings(settings, after, items_at_once=0):
             yield f"for {name}, {warning} to ringraft loop set {loop.loop_id}"
+    if before.round_games != after.round_games:
+        yield from (f"for {name}, {warning}" for warning in match_warnings(settings, after))
     if kept := _kept_defaults(settings, before, after):
         fix = f"ringraft loop set {loop.loop_id} changes a running one"
         yield f"{name} keeps its {', '.join(kept)}, because the defaults under loop are for new loops; {fix}"

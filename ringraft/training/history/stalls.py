@@ -1,8 +1,8 @@
 """Finds a running loop that does not train, whatever the cause, and says what it waits for.
 
 A loop has *stalled* if it has spent far more games or time since its last model than its generations take. A running
-training or gate rules that out, because ``scheduling.hangs`` judges running items. A training does not if many before
-it gave no model.
+training, gate or milestone rules that out, because ``scheduling.hangs`` judges running items. A training does not if
+many before it gave no model. The time and the games are counted anew after a milestone, which may take generations.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from ringraft.state.model import Purpose
 from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, is_for_leader
 from ringraft.state.tables import Tables
-from ringraft.state.training import generations
+from ringraft.state.training import generations, milestones
 from ringraft.state.training.campaigns import counted_games, cycle_of, idle_because
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.datasets import games_of, key_of, newest_first, source_of, span_of
@@ -48,6 +48,7 @@ def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
         return None
     trained_ms = [generation.wall_ms for generation in _recent_generations(tables, loop)]
     since_ms = max(loop.changed_wall_ms, _last_run_wall_ms(tables, loop, "training"), *trained_ms)
+    since_ms = max(since_ms, milestones.last_played_wall_ms(tables, loop.key))
     if wall_ms - since_ms < STALL_MIN_MS:
         return None
     running = {purpose_of(item) for item in live_items(tables, loop.loop_id) if item.is_leased}

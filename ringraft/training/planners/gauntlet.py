@@ -37,6 +37,7 @@ from ringraft.games.arguments import (
     RATING_SHARE,
     SPRT_FIELDS,
 )
+from ringraft.state.model import Purpose
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
@@ -218,14 +219,16 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
         del report["rounds"]  # They are counted anew.
         return _restart_against_best(gauntlet, config, report)
-    judge = judge.spread(more.games)
+    # A sequential test checks its workers between its rounds, as a gate does.
+    is_one_round = not settings.promote and more.games == judge.gate.games
+    purpose = Purpose.TEST if is_one_round else Purpose.GATE
     games = range(progress.asked, progress.asked + more.games)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
         if opponent in more.opponents:
             part = f"o{index}" if settings.promote else f"test.o{index}"
             players = (settings.candidate, opponent)
-            spawn += judge.match(part, players, games, _seed(gauntlet, index), more.avoided)
+            spawn += judge.match(part, players, games, _seed(gauntlet, index), purpose, more.avoided)
     progress.round += 1
     progress.asked += more.games
     then = plan_item(f"{judge.name}.{progress.round}", judge.name, _next_config(gauntlet, config, ledger))
@@ -302,11 +305,12 @@ def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str
         best, earlier = candidate, with_replaced(earlier, best) if best else earlier
     if best is None:
         return step
-    games, turn = gauntlet.settings.played + report["games"], derived_seed(candidate) % TURNS
+    size = judge.generation_size(gauntlet.settings.played, report["games"])
+    turn = derived_seed(candidate) % TURNS
     seed = None if (base := _seed(gauntlet, 0)) is None else derived_seed(base, candidate)
-    milestone = judge.milestone_matches("", best, games, seed, gauntlet.settings.final_games)
-    spawn = judge.rating_matches("", best, earlier, games, turn, seed, milestone) + milestone
-    spawn += judge.control_match("", best, standing.generations.get(candidate, 0), games, seed)
+    spawn = judge.rating_matches("", best, earlier, size, turn, seed)
+    spawn += judge.milestone_matches("", best, size, seed, gauntlet.settings.final_games)
+    spawn += judge.control_match("", best, standing.generations.get(candidate, 0), size, seed)
     return replace(step, spawn=tuple(spawn))
 
 

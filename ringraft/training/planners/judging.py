@@ -3,7 +3,7 @@
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
 agents. Only those are rated. They are counted in *rotations*, in which the best model has each seat once.
-Now and then a *milestone* measures the gain; see ``milestones``.
+Now and then a *milestone* measures the gain; see ``milestones``. ``budget`` sizes and splits all matches.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import math
 from bisect import bisect
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from ringraft.state.model import Purpose
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
 from ringraft.training.ratings import points
@@ -28,24 +29,11 @@ from ringraft.training.seeds import derived_seed
 
 MILESTONE_PART: Final = f"milestone.{RATING_PART}"
 """As in ``loop-3f9c.g6.milestone.rating.1.0``, which is how earlier releases know a milestone."""
-RATING_GAMES_MAX: Final = 400
-"""The most rating games after one decision. They measure a model to about 35 Elo."""
-RATING_GAMES_KEPT: Final = 100
-"""A milestone takes the place of a decision's rating games beyond these."""
-BOOK_LINES_APART: Final = 100_000
-"""The games of a milestone are numbered after so many rotations, so that a book gives them other lines than a gate."""
 RATING_OPPONENTS_MAX: Final = 4
 RATING_MATCH_MIN: Final = 4
 """Another opponent is added only for this many games, because each item has to fetch and load its models."""
 LEAGUE_MATCH_MIN: Final = 8
 """The same for a member of a league, whose weight rests on these games."""
-SLOTS_PER_GATE_ITEM: Final = 4
-"""A gate has an item for this many slots. On busy machines they all start within a quarter of a self-play item."""
-SPREAD_SLOTS_MIN: Final = 12
-"""A smaller cluster keeps ``games_per_item``, because each item has to load its models."""
-GATE_ITEMS_MAX: Final = 100
-GATE_ITEM_ROTATIONS_MIN: Final = 2
-"""A gate's item plays each seat this often at least, so that it can notice repeated games."""
 NEAR: Final = 8
 """Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""
 DISTANT_SHARE: Final = 0.05
@@ -140,51 +128,50 @@ class Judge:
         """The games that the match program plays at once. An item with fewer leaves its GPU partly idle."""
         return self.standing.parallel_games.get("match", 1)
 
-    def spread(self, games: int) -> Judge:
-        """Return the judge whose items spread these gate games over the cluster's slots."""
-        if self.parallel_games > 1:
-            return self
-        slots = self.standing.slots
-        items = min(GATE_ITEMS_MAX, slots // SLOTS_PER_GATE_ITEM)
-        if slots < SPREAD_SLOTS_MIN or items <= math.ceil(games / self.games_per_item):
-            return self
-        seats = self.game.players
-        rotations = max(GATE_ITEM_ROTATIONS_MIN, math.ceil(games / (items * seats)))
-        return replace(self, games_per_item=min(self.games_per_item, rotations * seats))
+    def generation_size(self, selfplay_games: int, gate_size: int) -> float:
+        """Return the size of a match that costs as much as a generation with this self-play and gate."""
+        return budget.generation_size(selfplay_games, gate_size, self.standing.round_games)
 
     def match(
-        self, part: str, players: tuple[str, str], games: range, seed: int | None, avoided: Sequence[str] = ()
+        self,
+        part: str,
+        players: tuple[str, str],
+        games: range,
+        seed: int | None,
+        purpose: Purpose = Purpose.RATING,
+        avoided: Sequence[str] = (),
     ) -> list[Item]:
-        """Create the evaluation items that play the ``games`` of a match, by their numbers. ``part`` is in the ids."""
-        name = self.name
+        """Create the evaluation items that play the ``games`` of a match, by their numbers. ``part`` is in the ids.
+
+        For a program with a book, ``state.training.books`` moves the numbers behind the pair's earlier games.
+        """
         fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
-        sizes = {first: min(self.games_per_item, games.stop - first) for first in games[:: self.games_per_item]}
-        return [
-            self.game.item(f"{name}.{part}.{at}", name, "evaluation", fields | {"num_games": size, "first_game": at})
-            | ({"avoided_nodes": list(avoided)} if avoided else {})
-            for at, size in sizes.items()
-        ]
+        turn = derived_seed(self.name, part)
+        items = []
+        for own in budget.split(games, purpose, self.games_per_item, self.game.players, self.standing, turn):
+            numbers = {"num_games": len(own.games), "first_game": own.games.start}
+            item = self.game.item(f"{self.name}.{part}.{own.games.start}", self.name, "evaluation", fields | numbers)
+            if avoided or own.avoided:
+                item["avoided_nodes"] = list(avoided or own.avoided)
+            items.append(item)
+        return items
 
     def rating_matches(
         self,
         prefix: str,
         best: str,
         earlier: Earlier,
-        other_games: int,
+        generation_size: float,
         turn: int,
         seed: int | None,
-        milestone: Sequence[Item] = (),
     ) -> list[Item]:
-        """Create the rating games that follow one decision, for which ``other_games`` were played.
+        """Create the rating games that follow one decision.
 
         ``turn`` numbers the decisions. It varies the opponents, and carries fractions of a rotation over.
         """
         seats = self.game.players
-        per_turn = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
-        earlier_rotations = int(turn * per_turn)
-        rotations = int((turn + 1) * per_turn) - earlier_rotations
-        milestone_games = sum(item["config"]["num_games"] for item in milestone)
-        rotations = min(rotations, max(RATING_GAMES_KEPT // seats, rotations - milestone_games // seats))
+        per_turn = budget.rating_size(generation_size, self.rating_share) / seats
+        rotations = int((turn + 1) * per_turn) - int(turn * per_turn)
         games_against: Counter[str] = Counter()
         for opponents, share in self._rating_shares(best, earlier, rotations, turn):
             for place, opponent in enumerate(opponents):
@@ -195,10 +182,6 @@ class Judge:
             part = f"{prefix}{RATING_PART}.{place if place < RATING_OPPONENTS_MAX else place + 1}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
             items += self.match(part, (best, opponent), range(games), own_seed)
-        if self.standing.takes_first_game:
-            # The same two agents meet again and again, and must not play the same lines of a book each time.
-            for item in items:
-                item["config"]["first_game"] += earlier_rotations * seats
         return items
 
     def _rating_shares(self, best: str, earlier: Earlier, rotations: int, turn: int) -> list[tuple[list[str], int]]:
@@ -231,9 +214,9 @@ class Judge:
         return self.game.baselines if self.game.description.source == BUNDLE else self.game.baselines[:1]
 
     def milestone_matches(
-        self, prefix: str, best: str, other_games: int, seed: int | None, final_games: int = 0
+        self, prefix: str, best: str, generation_size: float, seed: int | None, final_games: int = 0
     ) -> list[Item]:
-        """Create a milestone of the run's best model, if it is due. ``other_games`` were played for its generation.
+        """Create a milestone of the run's best model, if it is due.
 
         A loop's last one is always due, and has at least its ``final_games``.
         """
@@ -241,27 +224,30 @@ class Judge:
         if schedule is None or not schedule.is_wanted(best, is_last=bool(final_games)):
             return []
         seats = self.game.players
-        total = schedule.count_games(other_games, self.games_per_item, at_least=final_games)
+        at_least = budget.least_milestone(self.standing.round_games, final_games)
+        total = milestones.count_games(generation_size, schedule.generations, at_least)
+        total = min(total, milestones.ITEMS_MAX * self.games_per_item)
         shares = schedule.share_games(total, self._agents, is_new_best=best != self.standing.best)
         items = []
         for place, (opponent, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-            items += self.match(part, (best, opponent), range(seats * math.ceil(games / seats)), own_seed)
-        if self.standing.takes_first_game:
-            for item in items:
-                item["config"]["first_game"] += BOOK_LINES_APART * seats
+            items += self.match(
+                part, (best, opponent), range(seats * math.ceil(games / seats)), own_seed, Purpose.MILESTONE
+            )
         return [item | {ORIGIN_FIELD: (None, Purpose.MILESTONE)} for item in items]
 
-    def control_match(self, prefix: str, model: str, generation: int, other_games: int, seed: int | None) -> list[Item]:
+    def control_match(
+        self, prefix: str, model: str, generation: int, generation_size: float, seed: int | None
+    ) -> list[Item]:
         """Create the games of a model against itself, if they are due. They show whether matches favour a side.
 
-        ``other_games`` were played for this generation, and keep the match small in a small loop.
+        ``generation_size`` keeps the match small in a small loop.
         """
         is_due = generation.bit_count() == 1 or generation % CONTROL_EVERY == 0
         if not (self.standing.program_seats and self.rating_share and generation and is_due):
             return []
-        games = whole_rotations(min(CONTROL_GAMES, other_games + self.gate.games), self.game.players)
+        games = whole_rotations(min(CONTROL_GAMES, round(generation_size) + self.gate.games), self.game.players)
         part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"
         own_seed = None if seed is None else derived_seed(seed, part, bits=53)
         return self.match(part, (model, model), range(games), own_seed)

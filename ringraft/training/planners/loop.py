@@ -60,7 +60,7 @@ class Loop:
         _check(settings, game, games_per_item)
         test = MinScore(settings.threshold, game.players)
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
-        match_games = _games_per_item(settings, game, standing.item_games.get("match"))
+        match_games = settings.games_per_item or standing.item_games.get("match", GAMES_PER_ITEM)
         judge = Judge(progress.loop, game, standing, gate, match_games, settings.simulations, settings.rating_share)
         return cls(
             settings=settings,
@@ -95,7 +95,7 @@ class Loop:
 
 
 def _games_per_item(settings: LoopSettings, game: Game, full_games: int | None) -> int:
-    """Return the games of a stage's items. ``full_games`` is the size that its ``parallel_games`` call for."""
+    """Return the games of an item of self-play. ``full_games`` is the size that its ``parallel_games`` call for."""
     if settings.games_per_item is not None:
         return settings.games_per_item
     if settings.endless or game.trainer_plays:

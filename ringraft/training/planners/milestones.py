@@ -18,8 +18,6 @@ FIRST_GENERATIONS: Final = 6
 GROWTH: Final = 1.5
 GAMES_SHARE: Final = 0.04
 """A milestone has this share of the games since the last one, and at least as many as one generation."""
-GENERATIONS_MAX: Final = 4
-"""It has at most the games of so many generations. They go first, and the loop must not seem to have stalled."""
 GAMES_MAX: Final = 1600
 """Half of them measure the recent gain to about 25 Elo."""
 ITEMS_MAX: Final = 200
@@ -41,8 +39,6 @@ class Schedule:
     """Those since the last milestone."""
     is_due: bool
     last_model: str | None
-    usual_games: int = GAMES_MAX
-    """A loop's games in a generation, by its settings. Its first training may take far more, which others have left."""
 
     @classmethod
     def of(
@@ -63,12 +59,6 @@ class Schedule:
         """Return whether this model plays a milestone now. A loop's last best model need not wait until one is due."""
         return (self.is_due or is_last) and best not in (self.first, self.last_model)
 
-    def count_games(self, generation_games: int, games_per_item: int, at_least: int = 0) -> int:
-        """Return the size of a milestone in a run whose self-play and gate have so many games in each generation."""
-        generations = min(max(1, GAMES_SHARE * self.generations), GENERATIONS_MAX)
-        games = max(at_least, round(generations * min(generation_games, self.usual_games)))
-        return min(games, GAMES_MAX, ITEMS_MAX * games_per_item)
-
     def share_games(self, games: int, agents: Sequence[str], *, is_new_best: bool) -> Counter[str]:
         """Return the games by opponent: half for the earlier best model, and a quarter for the first and the agents."""
         quarter = math.ceil(games / 4)
@@ -77,3 +67,8 @@ class Schedule:
         for agent in agents:
             shares[agent] = max(quarter // len(agents), min(quarter, AGENT_GAMES_MIN))
         return shares
+
+
+def count_games(generation_size: float, generations: int, at_least: int) -> int:
+    """Return the size of a milestone, so many generations after the last one. ``budget`` has the other arguments."""
+    return min(GAMES_MAX, max(at_least, round(max(1, GAMES_SHARE * generations) * generation_size)))

@@ -57,6 +57,8 @@ class Standing:
     """How many workers can play its matches, not counting a slow second one. None while a voter is older than 0.4."""
     slots: int = 0
     """The slots of those workers. Only a loop's steps are told them."""
+    match_workers: Sequence[str] = ()
+    """Their ids, unless ``workers`` is below 2. Only the leader's steps are told them."""
     has_dataset: bool = False
     """Whether the run's trainings can name a window of its games."""
     is_leader: bool = False
@@ -72,11 +74,11 @@ class Standing:
     """The members of the loop's league, first those that most need rating games."""
     program_seats: bool = False
     """Whether the user's program assigns the seats, and may do so wrongly."""
-    takes_first_game: bool = False
-    """Whether that program gets the number of each item's first game."""
     parallel_games: Mapping[str, int] = field(default_factory=dict)
     item_games: Mapping[str, int] = field(default_factory=dict)
     """Both are by stage, as in the game's ``Declaration``."""
+    round_games: int = 1
+    """As in the ``Declaration`` too."""
     games: RunGames = field(default_factory=RunGames)
     milestones: Schedule | None = None
     """None before the first best model, and while a voter is older than 0.7."""

@@ -217,6 +217,7 @@ function loop(report) {
           evenWins(report) ? `${EVEN} · ${record(final)}, where ${evenWins(report)}` : `${record(final)} · ${EVEN}`,
         ],
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
+        report.match_share > 0 && ["Matches", `${Math.round(100 * report.match_share)}%`, "of the items' time"],
         ...useFigures(report.use),
         Number.isFinite(report.dollars) && [
           "Cost",

@@ -22,6 +22,7 @@ from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import manifest, points, viewer
 from ringraft.games.document import Plain
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.training import play_stats
@@ -169,6 +170,7 @@ def check(source: Path, options: Options) -> Report:
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
         report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
         report.warnings += (*_unused_board_params(game), *_misspelt_files(game, root / "bundle"))
+        report.warnings += _process_warnings(game)
         boards = [game.on_board(name) for name in options.boards or game.boards] or [game]
         report.warnings += (warning for board in boards for warning in _false_as_text(board))
         keeps_files = wanted is not None and why_temporary is None
@@ -251,6 +253,21 @@ def _gate_warnings(game: Manifest) -> Iterator[str]:
         yield "gate has no effect, because there is no train stage; remove it"
     if not game.gate and "train" in game.stages and "match" not in game.stages:
         yield "even without a gate, a model must play one game before it becomes the best; add a match stage"
+
+
+def _process_warnings(game: Manifest) -> Iterator[str]:
+    """Warn if a gate alone starts more processes than a generation's self-play has games."""
+    match = game.stages.get("match")
+    if match is None or game.rounds is None or match.warm or "agents" not in match.placeholders:
+        return
+    settings = LoopSettings.of_unchecked(game.loop or {})
+    processes = settings.judge_games * game.round_games
+    if "train" in game.stages and processes > settings.num_games:
+        yield (
+            f"match.command has {{agents}}, so a gate of {settings.judge_games:,} rounds starts it {processes:,} times "
+            f"for a generation of {settings.num_games:,} games, and matches will take most of a loop's time; "
+            f"let it play {{num_games}} games in one run, or give it warm: true, and see {points.HOW_TO}"
+        )
 
 
 def _viewer_warnings(path: Path) -> Iterator[str]:

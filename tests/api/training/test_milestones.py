@@ -1,11 +1,9 @@
 """Milestones in loops and campaigns on an in-process node, whose every candidate wins."""
 
-from dataclasses import replace
-
 import pytest
 
 from ringraft.training.planners.judging import MILESTONE_PART
-from ringraft.training.planners.milestones import GAMES_MAX, Schedule
+from ringraft.training.planners.milestones import GAMES_MAX, Schedule, count_games
 from tests.api.finishing import archive
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, KINDS, TOY
@@ -126,6 +124,5 @@ def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     schedule = Schedule.of(models, set(models[:290]), "g1", "g290", (200, "g200"))
     agents = [f"bot{number}" for number in range(6)]
     assert schedule.share_games(240, agents, is_new_best=False) == {"g200": 120, "g1": 60, **dict.fromkeys(agents, 20)}
-    assert (schedule.count_games(240, 20), schedule.count_games(25_000, 20)) == (960, GAMES_MAX)
-    assert replace(schedule, usual_games=10).count_games(224, 20) == 40, "the games that an earlier loop has left"
+    assert (count_games(240, 100, 0), count_games(25_000, 100, 0)) == (960, GAMES_MAX)
     assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.state.legacy.ids import is_gate, is_rating
+from ringraft.state.legacy.ids import is_gate
 from ringraft.training.planners.steps import FinishedItem
 from tests.training.planners.test_checking import BEST, ENDLESS_GATE, GAUNTLET, LOOP, MODEL, Workers, run
 
@@ -64,13 +64,3 @@ def test_a_program_that_seats_the_players_itself_gets_whole_rotations(config):
     queue = run(config | {"board_type": "maedn3", "num_players": 3}, Workers("w1", w1=0.4), program_seats=True)
     configs = [item["config"] for item in queue.items.values() if item["work_type"] == "evaluation"]
     assert len(configs) > 2 and {config["first_game"] % 3 for config in configs} == {0}
-
-
-def test_the_rating_games_of_a_loop_go_on_through_the_book():
-    facts = {"takes_first_game": True}
-    config = LOOP | {"generations": 3, "model": MODEL}
-    rating = [
-        item["config"] for name, item in run(config, Workers("w1", w1=0.5), **facts).items.items() if is_rating(name)
-    ]
-    games = [game for one in rating for game in range(one["first_game"], one["first_game"] + one["num_games"])]
-    assert len(set(games)) == len(games) >= 100

@@ -30,6 +30,9 @@ IDLE_CHECKS_MAX = 2
 """Workers that hold no lease at this many checks in a row are not going to claim the item."""
 WAIT_MS_MAX = 600_000
 """The longest wait for a busy worker. An item's last attempt waits as long as it takes."""
+PLANNED_WAIT_MS_MAX = 3_600_000
+"""That of a plan's match which needs a second worker. The others may be busy with games of most of an hour."""
+MATCHES_APART_SINCE = 12
 
 
 def with_retries(item: Item, retries: Retries | None) -> Item:
@@ -85,7 +88,9 @@ def checked(tables: QueueTables, item: Item, at: EntryContext) -> Item:
     held = (work_id for name in able_workers(tables, item.spec.shape) for work_id in leases.get(name, ()))
     is_busy = any((tables.items[work_id].due_log_ms() or 0) > at.log_ms for work_id in held)
     idle_checks = 0 if is_busy else known.idle_checks + 1
-    is_overdue = at.log_ms - known.since_log_ms >= WAIT_MS_MAX and item.attempt + 1 < item.spec.new.max_attempts
+    is_kept_apart = tables.version >= MATCHES_APART_SINCE and item.spec.new.origin is not None and not known.failures
+    wait_ms_max = PLANNED_WAIT_MS_MAX if is_kept_apart and item.spec.new.work_type == "evaluation" else WAIT_MS_MAX
+    is_overdue = at.log_ms - known.since_log_ms >= wait_ms_max and item.attempt + 1 < item.spec.new.max_attempts
     if is_overdue or idle_checks >= IDLE_CHECKS_MAX or not _has_workers(tables, item):
         return with_retries(item, replace(known, avoided=()))
     return with_retries(item, replace(known, check_log_ms=at.log_ms + CHECK_MS, idle_checks=idle_checks))

@@ -63,19 +63,19 @@ class Items:
         self, judge: Judge, players: tuple[str, str], games: range, avoided: Sequence[str]
     ) -> list[Item]:
         part = f"g{self._number}.judge"
-        items = judge.match(part, players, games, self._seed(part), avoided)
+        items = judge.match(part, players, games, self._seed(part), Purpose.GATE, avoided)
         return _with_origin(items, self._number, Purpose.GATE)
 
     def make_checks(self, candidate: str, best: str) -> list[Item]:
         items = make_checks(self.loop.judge, f"g{self._number}.judge.check", candidate, best)
         return _with_origin(items, self._number, Purpose.GATE)
 
-    def make_rating_games(self, best: str, other_games: int, *, has_milestones: bool) -> list[Item]:
+    def make_rating_games(self, best: str, generation_size: float, *, has_milestones: bool) -> list[Item]:
         """Return the rating games, and the milestone if one is due."""
         judge, prefix, seed = self.loop.judge, f"g{self._number}.", self.loop.seed
         earlier, turn = self.progress.earlier or (), self.progress.generation
-        milestone = judge.milestone_matches(prefix, best, other_games, seed) if has_milestones else []
-        items = judge.rating_matches(prefix, best, earlier, other_games, turn, seed, milestone)
+        milestone = judge.milestone_matches(prefix, best, generation_size, seed) if has_milestones else []
+        items = judge.rating_matches(prefix, best, earlier, generation_size, turn, seed)
         return _with_origin(items, self._number, Purpose.RATING) + _with_origin(
             milestone, self._number, Purpose.MILESTONE
         )
@@ -83,28 +83,26 @@ class Items:
     def make_last_milestone(self, best: str) -> list[Item]:
         """The final match stands in for the games against the loop's first model."""
         judge, settings = self.loop.judge, self.loop.settings
-        prefix, games = f"{self._repeated('end')}.", settings.num_games + judge.gate.games
-        items = judge.milestone_matches(prefix, best, games, self.loop.seed, settings.final_games)
+        prefix, size = f"{self._repeated('end')}.", judge.generation_size(settings.num_games, judge.gate.games)
+        items = judge.milestone_matches(prefix, best, size, self.loop.seed, settings.final_games)
         others = [item for item in items if item["config"]["opponent"] != self.progress.first]
         return _with_origin(others, self.progress.last_number, Purpose.MILESTONE)
 
-    def make_control_match(self, model: str, other_games: int) -> list[Item]:
+    def make_control_match(self, model: str, generation_size: float) -> list[Item]:
         generation = self.progress.generation + 1
-        items = self.loop.judge.control_match(f"g{self._number}.", model, generation, other_games, self.loop.seed)
+        items = self.loop.judge.control_match(f"g{self._number}.", model, generation, generation_size, self.loop.seed)
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_anchor_match(self, model: str) -> list[Item]:
         """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
         part = self._repeated("rate") if self.progress.choices else "rate"
-        items = self._make_match(part, (model, self.loop.game.baselines[0]), self.loop.settings.judge_games)
-        return _with_origin(items, 0, Purpose.TEST)
+        players, games = (model, self.loop.game.baselines[0]), range(self.loop.settings.judge_games)
+        return _with_origin(self.loop.judge.match(part, players, games, self._seed(part)), 0, Purpose.TEST)
 
     def make_final_match(self, best: str, first: str) -> list[Item]:
-        items = self._make_match(self._repeated("final"), (best, first), self.loop.settings.final_games)
+        part, games = self._repeated("final"), range(self.loop.settings.final_games)
+        items = self.loop.judge.match(part, (best, first), games, self._seed(part), Purpose.FINAL)
         return _with_origin(items, 0, Purpose.FINAL)
-
-    def _make_match(self, part: str, players: tuple[str, str], games: int) -> list[Item]:
-        return self.loop.judge.match(part, players, range(games), self._seed(part))
 
     def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:
         """Return an item with its ``model``. None is written out where the item would default to the best model."""

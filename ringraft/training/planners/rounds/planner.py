@@ -384,7 +384,6 @@ class LoopStep:
             progress.judged = checking.stored_counts(total) if played else ()
             progress.by_worker = ledger.stored()
             games = range(asked, asked + more.games)
-            judge = judge.spread(more.games)
             items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
             return self._wait_for(items, AFTER_GATE)
         self._end_generation(
@@ -421,7 +420,8 @@ class LoopStep:
         progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
         progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
         progress.first = progress.first or candidate
-        games = tally.games + (progress.played if self._plays else self._settings.num_games)
+        played = progress.played if self._plays else self._settings.num_games
+        size = self._loop.judge.generation_size(played, tally.games)
         if progress.best is None:
             self._rating_games = self._items.make_anchor_match(candidate)
         else:
@@ -433,13 +433,13 @@ class LoopStep:
             is_last = progress.generation + 1 >= self._settings.generations
             has_milestones = self._standing.best == progress.best and not is_last
             best = candidate if passed else progress.best
-            self._rating_games = self._items.make_rating_games(best, games, has_milestones=has_milestones)
+            self._rating_games = self._items.make_rating_games(best, size, has_milestones=has_milestones)
         if passed:
             if self._standing.best in (None, progress.best):
                 self._promotion = self._standing.promotion(candidate)
             progress.best = candidate
         if progress.best is not None:
-            self._rating_games += self._items.make_control_match(progress.best, games)
+            self._rating_games += self._items.make_control_match(progress.best, size)
         progress.drop_candidate()
         progress.generation += 1
         self._begin_generation()

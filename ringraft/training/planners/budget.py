@@ -1,0 +1,84 @@
+"""How many games the matches of a run play, and how a match is split into items.
+
+A match's *size* counts what its result counts: games, or rounds in a game for points. Its *cost* counts the games that
+are really played, ``round_games`` for each round. Users state the sizes of gates and final matches. Rating games and
+milestones follow from the self-play of a generation, so they cost the same share in every game.
+``controller/sizes.py`` says what all of them cost, if that is more than ``MATCH_SHARE``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from ringraft.state.model import AVOIDED_NODES_MAX, Purpose
+from ringraft.training.planners.standing import Standing
+
+MATCH_SHARE: Final = 0.5
+"""The share of a loop's games that all its matches keep to. The defaults take about two fifths."""
+RATING_GAMES_MAX: Final = 400
+"""The most rating games after one decision. They measure a model to about 35 Elo."""
+MILESTONE_ROUNDS_MIN: Final = 40
+"""However long its rounds are, a milestone has so many. Fewer would never give a verdict."""
+SLOTS_PER_GATE_ITEM: Final = 4
+"""A gate has an item for this many slots. On busy machines they all start within a quarter of a self-play item."""
+SPREAD_SLOTS_MIN: Final = 12
+"""A smaller cluster keeps ``games_per_item``, because each item has to load its models."""
+SPREAD_ITEMS_MAX: Final = 100
+ROUND_ITEMS_MAX: Final = 32
+"""Long rounds split a match into at most so many items, so that all matches of a step fit into it."""
+ITEM_ROTATIONS_MIN: Final = 2
+"""An item that was made smaller plays each seat this often at least, so that it can notice repeated games."""
+VERDICT_PURPOSES: Final = (Purpose.MILESTONE, Purpose.FINAL, Purpose.TEST)
+"""No step checks these matches for a faulty worker, as it does for a gate. So several workers must play each."""
+
+
+class Part(NamedTuple):
+    """The games of one item, by their numbers in the match, and the workers that should not play them."""
+
+    games: range
+    avoided: Sequence[str]
+
+
+def generation_size(selfplay_games: int, gate_size: int, round_games: int) -> float:
+    """Return the size of a match that costs about as much as a generation. A gate's long rounds do not raise it."""
+    return (selfplay_games + gate_size) / round_games
+
+
+def rating_size(generation_size: float, rating_share: float) -> float:
+    """Return the mean size of the rating games after one decision."""
+    return min(RATING_GAMES_MAX, generation_size * rating_share / (1 - rating_share))
+
+
+def least_milestone(round_games: int, final_size: int) -> int:
+    """Return the least size of a milestone. ``final_size`` is that of the loop's final match if it is its last one."""
+    return max(final_size, MILESTONE_ROUNDS_MIN if round_games > 1 else 0)
+
+
+def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: Standing, turn: int) -> list[Part]:
+    """Split a match into items of at most ``item_size``. ``turn`` varies the workers that are kept apart."""
+    items = 1
+    if standing.parallel_games.get("match", 1) == 1:
+        items = min(ROUND_ITEMS_MAX, len(games) * standing.round_games // item_size)
+        if purpose is Purpose.GATE and standing.slots >= SPREAD_SLOTS_MIN:
+            items = max(items, standing.slots // SLOTS_PER_GATE_ITEM)
+    avoided = _worker_groups(standing.match_workers, turn) if purpose in VERDICT_PURPOSES else []
+    items = max(min(items, SPREAD_ITEMS_MAX), len(avoided))
+    if items > math.ceil(len(games) / item_size):
+        rotations = max(ITEM_ROTATIONS_MIN, math.ceil(len(games) / (items * seats)))
+        item_size = min(item_size, rotations * seats)
+    parts = [games[first : first + item_size] for first in range(0, len(games), item_size)]
+    if len(parts) == 1:
+        avoided = []
+    return [Part(part, avoided[place] if place < len(avoided) else ()) for place, part in enumerate(parts)]
+
+
+def _worker_groups(workers: Sequence[str], turn: int) -> list[list[str]]:
+    """Divide the workers into groups. If each is avoided by one item, no worker plays the whole match."""
+    if len(workers) < 2:
+        return []
+    groups = max(2, math.ceil(len(workers) / AVOIDED_NODES_MAX))
+    first = turn % len(workers)
+    rotated = [*workers[first:], *workers[:first]]
+    return [sorted(rotated[group::groups]) for group in range(groups)]

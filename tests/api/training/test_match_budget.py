@@ -1,0 +1,149 @@
+"""What the matches of a loop cost, which lines of a book they play, and on which workers."""
+
+import re
+from collections import Counter, defaultdict
+
+import pytest
+
+from ringraft.state.commands import Tick
+from ringraft.state.model import AVOIDED_NODES_MAX, Command, Purpose
+from ringraft.state.training.declaration import Declaration, as_played
+from ringraft.training.history.stalls import stall_of
+from ringraft.training.planners import budget
+from ringraft.training.planners.standing import Standing
+from tests.api.finishing import control
+from tests.api.training import test_full_items
+from tests.api.training.test_full_items import ENDLESS, both_kinds, selfplay
+from tests.api.training.test_rollback import KEY, TOY
+from tests.wording import Naming
+
+run = test_full_items.run
+WITH_BOOK = '{command: [match, "{candidate}", "{opponent}", "{first_game}"]}'
+ROUND_GAMES = 2 * 4 * 50
+FOR_POINTS = {
+    "players": 4,
+    "points": "true",
+    "match": '{command: [match, "{candidate}", "{opponent}", "{seed}"], deals_per_round: 50}',
+}
+
+
+def matches(run):
+    return [item for item in run.seen if item["work_type"] == "evaluation"]
+
+
+async def test_no_pair_skips_or_repeats_a_number_in_any_kind_of_match(run):
+    await run.add(match=WITH_BOOK)
+    for generations in (7, 1):
+        await run.post("/loop/start", **TOY, name="a", generations=generations, num_games=20, final_games=20)
+        await run.until(lambda item: False)
+        await run.post("/training/match", config=KEY, names=["a", "a"], generations=[1, 7])
+        await run.until(lambda item: False)
+    numbers, purposes = defaultdict(list), defaultdict(set)
+    for item in matches(run):
+        config = item["config"]
+        pair = frozenset((config["candidate"], config["opponent"]))
+        numbers[pair] += range(config["first_game"], config["first_game"] + config["num_games"])
+        purposes[pair].add(item["origin"]["purpose"])
+    assert all(sorted(games) == list(range(len(games))) for games in numbers.values())
+    mixed = set().union(*(kinds for kinds in purposes.values() if len(kinds) > 1))
+    assert mixed == {"gate", "rating", "milestone", "final", "test"}
+
+
+async def test_a_seed_gives_the_same_numbers_in_another_run(run):
+    await run.add(selfplay=selfplay(), match=WITH_BOOK)
+    for name in ("a", "b"):
+        await run.post("/loop/start", **TOY, name=name, generations=1, num_games=200, seed=1)
+        training = await run.until(lambda item: item["work_type"] == "training")
+        await run.post("/work/complete", **await run.report(training) | {"result": {"model": "ab" * 32}})
+        await run.until(lambda item: False)
+    first_games = [item["config"]["first_game"] for item in matches(run)]
+    assert first_games[: len(first_games) // 2] * 2 == first_games
+
+
+async def test_a_loop_says_what_long_rounds_will_cost_and_orders_no_more(run):
+    await run.add(selfplay=selfplay(), **FOR_POINTS)
+    started = await run.post("/loop/start", **TOY, generations=7, num_games=2000, final_games=40)
+    [warning] = [warning for warning in started["warnings"] if "matches will play" in warning]
+    assert warning == Naming("14,000 of self-play", "a round has 400 games", "num_games", "judge_games")
+    said = int(re.search(r"about ([\d,]+) games", warning)[1].replace(",", ""))
+    await run.until(lambda item: False)
+    assert sum(item["config"]["num_games"] for item in matches(run)) * ROUND_GAMES == pytest.approx(said, rel=0.15)
+    assert sum(run.sizes("rating")) * ROUND_GAMES <= 2 * 14_000 / 4
+
+
+@both_kinds
+async def test_long_rounds_within_the_share_get_no_warning(run, kind):
+    await run.add(selfplay=selfplay(), **FOR_POINTS)
+    await run.join("w1")
+    assert (await run.post("/loop/start", **TOY, **kind, num_games=100_000))["warnings"] == []
+
+
+async def test_the_status_has_the_share_of_the_time_that_went_to_matches(run):
+    loop = (await run.post("/loop/start", **TOY, **ENDLESS, num_games=100, games_per_item=100))["id"]
+    assert (await run.get(f"/loop/status?id={loop}"))["match_share"] is None
+    for work_type, took_ms in (("selfplay", 5000), ("training", 2000), ("evaluation", 3000)):
+        item = await run.take("w1", work_type)
+        run.api.node.clock.advance_ms(took_ms)
+        await run.finish(item)
+    assert (await run.get(f"/loop/status?id={loop}"))["match_share"] == 0.3
+
+
+@both_kinds
+async def test_a_match_that_plays_one_game_at_a_time_has_small_items(run, kind):
+    await run.add(selfplay=selfplay(), match='{command: [match, "{agents}"]}')
+    await run.post("/loop/start", **TOY, **kind, num_games=4 * 3072)
+    await run.until_after(3, "evaluation")
+    assert run.sizes("gate", 2) == [20, 20] and max(run.sizes("rating")) == 20
+
+
+def test_a_game_that_release_7_has_stored_is_read_as_it_is_played():
+    sizes = {"parallel_games": {"selfplay": 256, "match": 64}, "item_games": {"selfplay": 3072, "match": 768}}
+    played = as_played(Declaration(match_placeholders=("agents",), seats=4, **sizes))
+    assert (played.parallel_games, played.item_games, played.round_games) == ({"selfplay": 256}, {"selfplay": 3072}, 8)
+
+
+async def test_the_quickest_worker_plays_half_of_each_pairing_of_a_milestone_while_the_others_are_busy(run):
+    await run.post("/loop/start", **TOY, **ENDLESS, gate=False)
+    await run.finish(await run.until_after(5, "evaluation"))
+    for name in ("w1", "w2", "w3"):
+        await run.join(name)
+    for name in ("w2", "w3"):
+        await run.take(name, "selfplay")
+    await run.finish(await run.until(lambda item: item["origin"]["purpose"] == "milestone"))
+    for _ in range(40):
+        run.api.node.clock.advance_ms(60_000)
+        run.api.node.cluster.append(Command(Tick()))
+    while item := (await run.post("/work/claim", node_id="w1", work_types=["evaluation"]))["work"]:
+        run.seen.append(item)
+        await run.finish(item)
+    played = Counter(item["work_id"].rpartition(".")[0] for item in run.of_purpose("milestone"))
+    asked = Counter(work_id.rpartition(".")[0] for work_id in run.tables.ancestries[KEY].milestone.work_ids)
+    assert set(played.values()) == {1} and asked == played + played
+
+
+@pytest.mark.parametrize("workers", [2, 3, 32, 33, 50, 200])
+def test_each_worker_is_kept_from_a_part_of_a_milestone(workers):
+    names = [f"w{number}" for number in range(workers)]
+    standing = Standing(match_workers=names, parallel_games={"match": 256})
+    parts = budget.split(range(800), Purpose.MILESTONE, 3072, 2, standing, turn=7)
+    assert [game for part in parts for game in part.games] == list(range(800))
+    assert sorted(name for part in parts for name in part.avoided) == sorted(names)
+    assert max(len(part.avoided) for part in parts) <= min(AVOIDED_NODES_MAX, workers - 1)
+
+
+@both_kinds
+async def test_a_long_milestone_is_no_stall(run, kind):
+    loop = (await run.post("/loop/start", **TOY, **kind, num_games=100, games_per_item=100))["id"]
+    item = await run.until(lambda item: item["origin"]["purpose"] == "milestone")
+    while item["origin"]["purpose"] == "milestone":
+        run.api.node.clock.advance_ms(50_000)
+        await run.post(
+            "/work/renew", node_id="w1", leases=[{"work_id": item["work_id"], "token": item["lease"]["token"]}]
+        )
+        assert stall_of(run.tables, run.tables.loops[loop], run.api.node.clock.wall_ms()) is None
+        await run.finish(item)
+        await control(run.api.node)
+        assert stall_of(run.tables, run.tables.loops[loop], run.api.node.clock.wall_ms()) is None
+        item = await run.claim()
+    await run.finish(item)
+    assert stall_of(run.tables, run.tables.loops[loop], run.api.node.clock.wall_ms() + 3_600_000) is not None
