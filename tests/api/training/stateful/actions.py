@@ -121,9 +121,11 @@ class User:
         if sum(not loop.is_cancelled for loop in self._ledger.loops.values()) >= LOOPS_MAX:
             raise Refused("there are enough loops")
         body = variant | self._fitting(settings) | ({"name": name} if name else {})
-        loop_id = (await self._cluster.create("/loop/start", body))["id"]
+        started = await self._cluster.create("/loop/start", body)
+        loop_id = started["id"]
         status = await self._cluster.get(f"/loop/status?id={loop_id}")
         loop = self._ledger.loops[loop_id] = Loop(loop_id, self._ledger.run(status["config"]))
+        loop.warnings = started["warnings"]
         await self._note_settings(loop)
         return loop
 
@@ -168,6 +170,28 @@ class User:
     async def control_loop(self, loop, verb):
         await self._cluster.post(f"/loop/{verb}", {"id": loop.id})
         loop.is_paused, loop.is_cancelled = verb == "pause", verb == "cancel"
+
+    @action(run=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]), takes_all_runs=st.booleans())
+    async def control_several(self, run, verb, takes_all_runs):
+        """The command takes each unfinished loop of its runs, and no other. It resumes only what a user has paused."""
+        name = fields_of(self._run(run).key)[1]
+        words = ("toy", "--all-runs") if takes_all_runs else (f"toy:{name}" if name else "toy", "--all-variants")
+        loops = [loop for loop in self._ledger.loops.values() if not loop.is_cancelled]
+        before = [(await self.status_of(loop))["state"] for loop in loops]
+        _, errors = await self._cluster.run_command("loop", verb, *words)
+        for loop, state in zip(loops, before, strict=True):
+            is_taken = state in ("running", "paused") and (takes_all_runs or fields_of(loop.run.key)[1] == name)
+            status = await self.status_of(loop)
+            if not is_taken or (verb == "resume" and not loop.is_paused):
+                allowed = {state, "cancelled"} if (verb, state) == ("cancel", "failed") else {state}
+            elif verb == "resume":
+                allowed = {"running", "paused"} if "budget" in status["settings"] else {"running"}
+            else:
+                allowed = {"paused" if verb == "pause" else "cancelled"}
+            detail = f"loop {verb} {' '.join(words)}: {loop.id} was {state}, and is {status['state']}: {errors}"
+            require(status["state"] in allowed, "a selection of runs takes the wrong loops", detail)
+            if status["state"] != state:
+                loop.is_paused, loop.is_cancelled = verb == "pause", verb == "cancel"
 
     async def status_of(self, loop):
         return await self._cluster.get(f"/loop/status?id={loop.id}")

@@ -25,6 +25,8 @@ class Game:
     players: tuple = (2,)
     round_seats: int | None = None
     """With this many seats it is played for points, and ``players`` has no effect."""
+    deals: int = 2
+    """Those of each round."""
     agents: tuple = ("random",)
     params: tuple = ("width",)
     has_state: bool = False
@@ -41,7 +43,7 @@ class Game:
     """Whether a training without a model only writes one, in seconds."""
     void_share: float = 0
     pass_share: float = 1
-    """The share of new models that win their matches."""
+    """The share of new models that are stronger than all before them. The others are weaker than all."""
     loses_on_points: bool = False
     """Whether the models that win their rounds earn fewer points."""
 
@@ -49,6 +51,11 @@ class Game:
     def sides(self):
         """The numbers of players in the names of its variants."""
         return (2,) if self.round_seats else self.players
+
+    @property
+    def round_games(self):
+        """The games that its match program plays for each one that it reports."""
+        return 2 * self.round_seats * self.deals if self.round_seats else 1
 
     def fields(self):
         """Return the content of game.yaml."""
@@ -75,7 +82,7 @@ class Game:
         }
         stages = {stage: {"command": command, **limits} for stage, command in commands.items()}
         if self.round_seats:
-            stages["match"]["deals_per_round"] = 2
+            stages["match"]["deals_per_round"] = self.deals
         if self.round_seats not in (None, 1):
             fields["points"] = True
         if self.parallel_games:
@@ -90,6 +97,7 @@ DECLARED_TRAITS = {
     "boards": mostly((), ("small", "larger"), ("small",)),
     "players": mostly((2,), (4,), (2, 4)),
     "round_seats": mostly(None, 1, 4),
+    "deals": mostly(2, 50),
     "agents": mostly(("random", "greedy"), ("random",)),
     "params": mostly(("width",), (), ("width", "epochs")),
     "has_state": st.booleans(),
@@ -99,7 +107,7 @@ DECLARED_TRAITS = {
     "loop": mostly((), (("max_lag", 1),), (("window_games", 8),)),
     "max_attempts": mostly(None, 1),
     "timeout_s": mostly(None, 3600),
-    "parallel_games": mostly(None, 3),
+    "parallel_games": mostly(None, 3, 256),
 }
 """The traits that game.yaml shows. A new version may change any of them."""
 PROGRAM_TRAITS = {
@@ -174,5 +182,17 @@ def start_settings(draw):
 
 
 GAMES = st.fixed_dictionaries(DECLARED_TRAITS | PROGRAM_TRAITS)
+HEALTHY_GAMES = st.fixed_dictionaries(
+    {
+        "players": mostly((2,), (4,)),
+        "round_seats": st.sampled_from([None, 4, 1]),
+        "deals": st.sampled_from([50, 1]),
+        "parallel_games": st.sampled_from([256, None]),
+        "has_state": st.booleans(),
+        "has_gate": mostly(True, False),
+    }
+)
+HEALTHY_SETTINGS = st.sampled_from([{"generations": 8}, {"endless": True}])
+"""A healthy story has the default sizes, and models that each gain."""
 GAME_CHANGES = some_of(DECLARED_TRAITS, 0, 2)
 SETTING_CHANGES = some_of(SIZES | CHANGEABLE, 1, 2)

@@ -1,9 +1,11 @@
 """The product as the test reaches it: the API of one in-process voter, whose duties run when the test says so."""
 
+import asyncio
 import json
 from collections import Counter
 from pathlib import Path
 
+from ringraft.api.cluster.problems import verdict_check
 from ringraft.base.bundle import pack
 from ringraft.duties.controller import Controller
 from ringraft.duties.duty import DutyContext
@@ -12,6 +14,9 @@ from ringraft.state import invariants
 from ringraft.state.commands import NodeStatus, Tick
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
+from tests import forking
+from tests.api.fake_node import SECRET
+from tests.api.finishing import archive
 
 ROUNDS_MAX = 100
 
@@ -37,6 +42,7 @@ class Cluster:
     def __init__(self, api):
         self._api, self._node = api, api.node
         self._keys = Counter()
+        self._check_verdicts = verdict_check(self._node.service)
         self._start_duties()
 
     @property
@@ -93,6 +99,18 @@ class Cluster:
         replica.machine = StateMachine.restore(list(replica.machine.snapshot()), strict=True)
         self._node.cluster.lead("n1")
         self._start_duties()
+
+    async def rate(self):
+        """Archive the finished items, and look for the problems that their results show."""
+        await archive(self._node)
+        await self._check_verdicts()
+
+    async def run_command(self, *words):
+        """Run ``ringraft``, and return its exit code and its errors."""
+        environment = forking.clean_environment() | {"RINGRAFT_ADDR": self._node.url, "RINGRAFT_TOKEN": SECRET}
+        folder = Path(self._node.cluster.folder.name)
+        done = await asyncio.to_thread(forking.run, "ringraft", *words, cwd=folder, environment=environment)
+        return done.returncode, done.stderr
 
     def check_state(self):
         invariants.check(self._node.replica.machine)

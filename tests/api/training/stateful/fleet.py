@@ -21,6 +21,8 @@ SLOTS = 1
 LEASE_S = 3 * ITEM_S
 QUICK_ROUNDS = 3
 """How often a slot is refilled within one round, if its items end in seconds."""
+MATCH_ITEM_GAMES = 250
+"""A match plays so many games in the time of a usual item."""
 FAULTS = [
     *((work_type, kind) for kind in ("crash", "wrong result", "setup", "slow", "hang") for work_type in WORK_TYPES),
     ("training", "null"),
@@ -68,7 +70,7 @@ class Fleet:
         """Old models that the code cannot load. That lasts when the faults stop."""
         self.log = []
         self._match_games = Counter()
-        self._models = []
+        self._models = 0
 
     @property
     def is_idle(self):
@@ -216,15 +218,16 @@ class Fleet:
         return [file["sha256"] for played in page["items"] for file in played["files"]]
 
     async def _match(self, attempt, game, fault):
-        """Void games and winning models are spread evenly, so that no healthy loop has bad luck."""
+        """Void games, and the wins of equal models, are spread evenly, so that no healthy loop has bad luck."""
         config = attempt.item["config"]
         self._check_opponent(attempt.item, game)
         pairing = config["candidate"], config["opponent"], attempt.item["origin"]["purpose"]
         before, games = self._match_games[pairing], config["num_games"]
         self._match_games[pairing] += games
         counted = 0 if fault == "void" else _share_of(1 - game.void_share, before, games)
-        number = self._models.index(config["candidate"]) if config["candidate"] in self._models else 0
-        wins = counted * _share_of(game.pass_share, number, 1)
+        candidate, opponent = (self._strength_of(config[role]) for role in ("candidate", "opponent"))
+        even_wins = _share_of(1 / config["num_players"], before, counted)
+        wins = even_wins if candidate == opponent else counted * (candidate > opponent)
         counts = {"wins": wins, "draws": 0, "losses": counted - wins, "games": counted, "errors": games - counted}
         if game.round_seats:
             leads = [1] * wins + [-1] * (counted - wins)
@@ -232,7 +235,10 @@ class Fleet:
                 leads[0] = -10 * wins
             counts = points.result_of(([lead], [0]) for lead in leads) | {"errors": games - counted}
         attempt.report = {"result": counts | {"void": games - counted}}
-        return ITEM_S
+        return min(SLOW_S, ITEM_S * math.ceil(games * game.round_games / MATCH_ITEM_GAMES))
+
+    def _strength_of(self, agent):
+        return self._ledger.strengths[agent] if len(agent) == len(hash_of()) else -math.inf
 
     def _check_opponent(self, item, game):
         opponent = item["config"].get("opponent")
@@ -249,7 +255,12 @@ class Fleet:
         self.log.append(line)
         if "error" in report:
             return
-        run, result = self._run_of(item), report["result"]
+        run, result, game = self._run_of(item), report["result"], self.versions[item["game"]["bundle"]]
+        if loop := self._loop_of(item):
+            cost = game.round_games if item["work_type"] == "evaluation" else 1
+            loop.games[item["origin"]["purpose"]] += cost * item["config"].get("num_games", 0)
+            if item["origin"]["purpose"] == "milestone":
+                loop.milestones = sorted({*loop.milestones, item["origin"]["generation"]})
         if item["work_type"] == "selfplay":
             origin = {"item": item["work_id"], "node": worker.node_id, "version": item["game"]["version"]}
             model = item["config"].get("model")
@@ -259,7 +270,9 @@ class Fleet:
             if "trainer_state" in report:
                 self._ledger.weights_in_state[report["trainer_state"]["files"][0]] = result["model"] or attempt.updated
             if result["model"]:
-                self._models.append(result["model"])
+                is_stronger = _share_of(game.pass_share, self._models, 1)
+                self._models += 1
+                self._ledger.strengths[result["model"]] = self._models if is_stronger else -self._models
                 self._ledger.parents[result["model"]] = attempt.updated
                 if loop := self._loop_of(item):
                     loop.trainings += 1

@@ -1,12 +1,13 @@
 """The test's own record of who played which games and trained which model, and its check of a training's games."""
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from tests.api.training.stateful.cluster import require
 
+DEFAULT_GAMES = 200
 UNKNOWN = "unknown"
 """The model that played imported games, and the parent of a model from elsewhere."""
 
@@ -48,6 +49,12 @@ class Loop:
     """Each of its settings so far, after the time from which they held."""
     trainings: int = 0
     """Those that gave a model."""
+    warnings: list = field(default_factory=list)
+    """Those of its start."""
+    games: Counter = field(default_factory=Counter)
+    """The games that its completed items have really played, by purpose."""
+    milestones: list = field(default_factory=list)
+    """The generations after which it has played one."""
     has_lost_games: bool = False
     is_paused: bool = False
     is_cancelled: bool = False
@@ -64,6 +71,8 @@ class Ledger:
         self.files = {}
         self.parents = defaultdict(lambda: UNKNOWN)
         """The model whose weights each one was trained from; None for random weights."""
+        self.strengths = defaultdict(int)
+        """The true strength of each model. The stronger one wins every game. A model from elsewhere has 0."""
         self.weights_in_state = {}
         self.banned = set()
 
@@ -129,7 +138,7 @@ class Ledger:
         for _, settings in loop.settings:
             if settings.get("games_from") and not settings["endless"]:
                 return  # It does not count games, and its trainer says whether they are enough.
-            wanted = min(settings["num_games"], settings.get("window_games", math.inf))
+            wanted = min(settings.get("num_games", DEFAULT_GAMES), settings.get("window_games", math.inf))
             if games >= wanted or len(files) >= settings.get("window", math.inf):
                 return
         require(loop.has_lost_games, "a training gets too few games", f"{name}: {games} with {settings}")

@@ -4,12 +4,12 @@ import asyncio
 import sys
 from contextlib import AsyncExitStack
 
-from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from tests.api.training.stateful.actions import ACTIONS
-from tests.api.training.stateful.choices import GAMES, start_settings
+from tests.api.training.stateful.choices import GAMES, HEALTHY_GAMES, HEALTHY_SETTINGS, start_settings
 from tests.api.training.stateful.world import CHECKS, new_world
 
 STORIES = 9
@@ -72,3 +72,22 @@ def draw_stories(machine, seed_number):
         return machine()
 
     run_state_machine_as_test(new_machine, settings=options)
+
+
+def draw_healthy_story(seed_number):
+    """Return a story of one loop with real sizes, in which nothing goes wrong."""
+    stories = []
+
+    @seed(seed_number)
+    @settings(max_examples=STORIES, phases=[Phase.generate], database=None, derandomize=False)
+    @given(HEALTHY_GAMES, HEALTHY_SETTINGS)
+    def draw(traits, loop):
+        stories.append(healthy_story(traits, loop))
+
+    draw()
+    return stories[-1]  # The first example is the simplest, whatever the seed.
+
+
+def healthy_story(traits, loop):
+    start = {"name": "", "variant": 0, "settings": loop}
+    return [("add_game", {"traits": traits}, 0), ("start", start, 0), ("check_healthy_loop", {}, 0)]

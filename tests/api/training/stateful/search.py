@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 
 from tests.api.training.stateful.cluster import Violation
-from tests.api.training.stateful.machine import Runs, draw_stories
+from tests.api.training.stateful.machine import Runs, draw_healthy_story, draw_stories
 from tests.api.training.stateful.world import play
 
 LOG_LINES = 15
@@ -38,12 +38,18 @@ def search(seeds):
 
     for seed in seeds:
         draw_stories(Collecting, seed)
+        story, log = draw_healthy_story(seed), []
+        counts.update(stories=1, check_healthy_loop=1)
+        try:
+            asyncio.run(play(story, log))
+        except Violation as violation:
+            failures.append((violation, story, log))
     return failures, counts
 
 
 def shorten(violation, story, log):
     """Return the failure without each step that it does not need. The first step adds the game."""
-    for position in reversed(range(1, len(story))):
+    for position in reversed(range(1, len(story)) if story[-1][0] != "check_healthy_loop" else ()):
         shorter, shorter_log = story[:position] + story[position + 1 :], []
         try:
             asyncio.run(play(shorter, shorter_log))

@@ -5,13 +5,26 @@ import pytest
 from ringraft.api.training.loops import BODY
 from ringraft.games import manifest
 from tests.api.training.stateful import choices
-from tests.api.training.stateful.machine import Runs, draw_stories
+from tests.api.training.stateful.machine import Runs, draw_stories, healthy_story
+from tests.api.training.stateful.world import play
 from tests.breadth import by_tier
 
 
 @pytest.mark.parametrize("seed", range(by_tier(1, long=20)))
 def test_runs_advance_on_usable_games_and_stop_no_other(seed):
     draw_stories(Runs, seed)
+
+
+@pytest.mark.parametrize(
+    ("traits", "loop"),
+    [
+        ({"parallel_games": 256}, {"endless": True}),
+        ({"parallel_games": 256, "round_seats": 4, "deals": 50}, {"generations": 8}),
+    ],
+    ids=["256 games at once", "50 deals"],
+)
+async def test_a_healthy_loop_of_real_size_gains_within_its_share_and_raises_no_problem(traits, loop):
+    await play(healthy_story(traits, loop))
 
 
 def listed_in(reasons):

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from tests.api.fake_node import ApiClient, one_node
+from tests.api.training.stateful import truth
 from tests.api.training.stateful.actions import User
 from tests.api.training.stateful.advice import Reader
 from tests.api.training.stateful.cluster import Cluster, Refused, Violation, require
@@ -15,6 +16,9 @@ from tests.api.training.stateful.fleet import Fleet
 from tests.api.training.stateful.ledger import Ledger, Loop
 
 CHECKS = ("check_all_advance", "check_others_advance")
+HEALTHY_GENERATIONS = 8
+"""Enough for a milestone, and for generations after it."""
+HEALTHY_ROUNDS_MAX = 2000
 TRAININGS = 2
 """A loop advances if it trains so often. The first may only use up games from before."""
 LOOK_ROUNDS = 4
@@ -26,6 +30,8 @@ IDLE_S = 3600
 ADVICE_MAX = 5
 NO_REASON_TO_STAND = ("games_wasted", "games_worn_out", "lineage_mixed", "lineage_restarted")
 """Problems of loops that advance all the same. Their advice would hide a standstill."""
+OF_THE_TEST = ("files_unchecked",)
+"""The played workers store no files, and nothing checks them."""
 
 
 @dataclass
@@ -51,10 +57,10 @@ class World:
         await self.cluster.pass_time(1)  # So that an item's time tells under which settings it was created.
         self.fleet.log.append(f"{name} {arguments}")
         try:
-            await getattr(self if name in CHECKS else self.user, name)(**arguments)
+            await getattr(self if name.startswith("check_") else self.user, name)(**arguments)
             self.counts[name] += 1
         except Refused as refusal:
-            if name in CHECKS:
+            if name.startswith("check_"):
                 raise
             self.fleet.log.append(f"refused: {refusal}")
         for _ in range(rounds):
@@ -67,6 +73,30 @@ class World:
         for run in self.ledger.runs.values():
             run.is_hurt = False
         self.cluster.check_state()
+        if not any(game.loses_on_points for game in self.fleet.versions.values()):
+            for loop in self.ledger.loops.values():
+                if not loop.is_cancelled:
+                    truth.check_gates(self.ledger, await self.user.status_of(loop))
+
+    async def check_healthy_loop(self):
+        """A loop without a fault raises no problem, is found to gain, and its matches keep to their share."""
+        [loop] = self.ledger.loops.values()
+        for number in range(HEALTHY_ROUNDS_MAX):
+            await self.fleet.play_round()
+            if number % LOOK_ROUNDS:
+                continue
+            await self.cluster.rate()
+            problems = [row for row in (await self.cluster.get("/problems"))["items"] if row["kind"] not in OF_THE_TEST]
+            require(not problems, "a healthy story raises a problem", problems)
+            status = await self.user.status_of(loop)
+            truth.check_gates(self.ledger, status)
+            progress = await self.cluster.get(f"/training/progress?config={loop.run.key}")
+            require(progress["verdict"]["answer"] != "No", "a run that gains reads No", progress["verdict"])
+            if status["state"] == "done" or loop.trainings > HEALTHY_GENERATIONS:
+                truth.check_measured(loop, progress)
+                truth.check_cost(loop)
+                return
+        raise Violation("a healthy loop stands still", status)
 
     async def check_others_advance(self):
         """While the programs of some runs go on failing, the loops of the other runs advance."""
