@@ -30,6 +30,8 @@ ROUND_ITEMS_MAX: Final = 32
 """Long rounds split a match into at most so many items, so that all matches of a step fit into it."""
 ITEM_ROTATIONS_MIN: Final = 2
 """An item that was made smaller plays each seat this often at least, so that it can notice repeated games."""
+ITEMS_PER_GROUP: Final = 2
+"""Each worker is kept from so many items. ``ratings.outliers`` needs two to know how much honest results vary."""
 VERDICT_PURPOSES: Final = (Purpose.MILESTONE, Purpose.FINAL, Purpose.TEST)
 """No step checks these matches for a faulty worker, as it does for a gate. So several workers must play each."""
 
@@ -63,7 +65,7 @@ def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: 
         items = min(ROUND_ITEMS_MAX, len(games) * standing.round_games // item_size)
         if purpose is Purpose.GATE and standing.slots >= SPREAD_SLOTS_MIN:
             items = max(items, standing.slots // SLOTS_PER_GATE_ITEM)
-    avoided = _worker_groups(standing.match_workers, turn) if purpose in VERDICT_PURPOSES else []
+    avoided = ITEMS_PER_GROUP * _worker_groups(standing.match_workers, turn) if purpose in VERDICT_PURPOSES else []
     items = max(min(items, SPREAD_ITEMS_MAX), len(avoided))
     if items > math.ceil(len(games) / item_size):
         rotations = max(ITEM_ROTATIONS_MIN, math.ceil(len(games) / (items * seats)))

@@ -1,5 +1,6 @@
 """What the matches of a loop cost, which lines of a book they play, and on which workers."""
 
+import random
 import re
 from collections import Counter, defaultdict
 
@@ -9,6 +10,7 @@ from ringraft.state.commands import Tick
 from ringraft.state.model import AVOIDED_NODES_MAX, Command, Purpose
 from ringraft.state.training.declaration import Declaration, as_played
 from ringraft.training.history.stalls import stall_of
+from ringraft.training.history.workers import suspects
 from ringraft.training.planners import budget
 from ringraft.training.planners.standing import Standing
 from tests.api.finishing import control
@@ -118,7 +120,7 @@ async def test_the_quickest_worker_plays_half_of_each_pairing_of_a_milestone_whi
         await run.finish(item)
     played = Counter(item["work_id"].rpartition(".")[0] for item in run.of_purpose("milestone"))
     asked = Counter(work_id.rpartition(".")[0] for work_id in run.tables.ancestries[KEY].milestone.work_ids)
-    assert set(played.values()) == {1} and asked == played + played
+    assert set(played.values()) == {2} and asked == played + played
 
 
 @pytest.mark.parametrize("workers", [2, 3, 32, 33, 50, 200])
@@ -127,8 +129,22 @@ def test_each_worker_is_kept_from_a_part_of_a_milestone(workers):
     standing = Standing(match_workers=names, parallel_games={"match": 256})
     parts = budget.split(range(800), Purpose.MILESTONE, 3072, 2, standing, turn=7)
     assert [game for part in parts for game in part.games] == list(range(800))
-    assert sorted(name for part in parts for name in part.avoided) == sorted(names)
+    assert {name for part in parts for name in part.avoided} == set(names)
     assert max(len(part.avoided) for part in parts) <= min(AVOIDED_NODES_MAX, workers - 1)
+
+
+@pytest.mark.parametrize("workers", [2, 3, 8, 50])
+def test_one_milestone_names_a_worker_that_takes_all_it_can_and_loses_every_game(workers):
+    names, luck, rows = [f"w{number}" for number in range(workers)], random.Random(1), []
+    standing = Standing(match_workers=names, parallel_games={"match": 256})
+    for match, games in enumerate((800, 400, 200, 200)):
+        for part in budget.split(range(games), Purpose.MILESTONE, 3072, 2, standing, turn=match):
+            allowed = [name for name in names if name not in part.avoided]
+            worker = "w0" if "w0" in allowed else luck.choice(allowed)
+            wins = 0 if worker == "w0" else sum(luck.random() < 0.65 for _ in part.games)
+            rows.append((match, 0, worker, match, wins, 0, len(part.games) - wins, 1.0, 2))
+    [(name, _, _, rival)] = suspects(rows)
+    assert {name, rival} == ({"w0", "w1"} if workers == 2 else {"w0", None})
 
 
 @both_kinds

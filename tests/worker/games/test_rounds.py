@@ -185,3 +185,12 @@ def test_a_team_is_one_player_whose_model_has_all_its_seats(task):
     made = task("evaluation", script, "{agents}", config={"candidate": A, "opponent": B, "num_games": 4}, players=2)
     assert counts(run(made).result) == [4, 0, 0, 0]
     assert [A in first for first, _ in calls(made)] == [True, False, True, False]
+
+
+@pytest.mark.parametrize(("num_games", "is_warned"), [(200, True), (100_000, False)])
+def test_the_check_warns_if_a_process_for_each_game_will_take_most_of_the_time(tmp_path, num_games, is_warned):
+    match = {"command": ["false", "{agents}", "{seed}"], "deals_per_round": 50}
+    game = {"name": "g", "players": 4, "points": True, "loop": {"num_games": num_games}, "match": match}
+    (tmp_path / "game.yaml").write_text(json.dumps(game | {"train": {"command": ["false", "{model}"]}}))
+    warnings = check.check(tmp_path, check.Options(print, print)).warnings
+    assert any("starts it 16,000 times" in warning for warning in warnings) is is_warned
