@@ -120,7 +120,8 @@ async def play_match(run, generations):
     while item := (await run.post("/work/claim", node_id="w1", work_types=["evaluation"]))["work"]:
         # The newer model is the first of each pair in ``rounds``.
         rounds = run.rounds if generations[0] > generations[1] else [pair[::-1] for pair in run.rounds]
-        played = rounds * (item["config"]["num_games"] // len(rounds))
+        first = item["config"]["first_game"]
+        played = [rounds[number % len(rounds)] for number in range(first, first + item["config"]["num_games"])]
         result = points.result_of(([own], [other]) for own, other in played)
         await run.post("/work/complete", work_id=item["work_id"], token=item["lease"]["token"], result=result)
     await control(run.api.node)
