@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,8 +15,11 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, plural, printed, render, transfer_bar
 from ringraft.cli.support.reasons import warn
-from ringraft.client import Client, ClientError
+from ringraft.client import ClientError
 from ringraft.client.files import Files
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 
 @contextmanager
@@ -97,7 +101,7 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 @click.option("--checkpoint", is_flag=True, help="Instead, unpack the newest checkpoint into DIR/checkpoint.")
 @cluster_command
 async def download(target: Target, work_id: str | None, group: str | None, to: Path, checkpoint: bool) -> int:
-    """Download the artifacts or the checkpoints of an item or a group.
+    """Download items' artifacts or checkpoints.
 
     An item that has not completed gives the files that its failed attempts left. They may be unfinished, so the exit
     code is then 1. With --group that is only a warning. Run the command again to resume an interrupted download.

@@ -15,8 +15,8 @@ from ringraft.cli.support.output import ago, echo_err, plural, print_ids, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.work.compare import full_id
-from ringraft.cli.work.run import local_errors, name_value_pairs, program_options, step_bars
 from ringraft.cli.work.scheduling import with_scheduling
+from ringraft.cli.work.submitting import local_errors, name_value_pairs, program_options, step_bars
 
 if TYPE_CHECKING:
     from ringraft.client import Client

@@ -6,8 +6,8 @@ import asyncio
 import shlex
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,13 +16,12 @@ import click
 
 from ringraft.cli.support import items
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import (
     count_bar,
     echo,
     echo_err,
     log_text,
-    options,
     plural,
     print_ids,
     render,
@@ -35,6 +34,7 @@ from ringraft.cli.work import from_file
 from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
+from ringraft.cli.work.submitting import local_errors, name_value_pairs, program_options, step_bars
 
 if TYPE_CHECKING:
     from ringraft.client import Job, Queue
@@ -46,40 +46,6 @@ ROWS_SHOWN = 100
 FAILURES_SHOWN = 10
 LINE_CHARS_MAX = 65_536
 """When output lines are prefixed with their item, a line longer than this is printed in parts."""
-
-program_options = options(
-    (
-        click.option(
-            "--workdir", type=click.Path(path_type=Path), metavar="DIR", help="Upload DIR and start in a copy of it."
-        ),
-        click.option(
-            "--setup", metavar="'COMMAND'", help="Shell command to run once per worker, such as a pip install."
-        ),
-        click.option(
-            "--setup-file",
-            "setup_files",
-            multiple=True,
-            metavar="FILE",
-            help="Run the setup again only when this file or directory changes. Repeatable.",
-        ),
-        click.option(
-            "--input",
-            "inputs",
-            multiple=True,
-            type=click.Path(path_type=Path),
-            metavar="FILE",
-            help="Put a file or a directory into the working directory. Repeatable.",
-        ),
-        click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable."),
-        click.option(
-            "--secret",
-            "secrets",
-            multiple=True,
-            metavar="NAME",
-            help="Set the variable NAME from worker.secrets, also for the setup. Repeatable.",
-        ),
-    )
-)
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
@@ -143,29 +109,6 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     return items.exit_code_of(found)
 
 
-@contextmanager
-def local_errors() -> Iterator[None]:
-    try:
-        yield
-    except ValueError as error:
-        raise CommandFailed(ExitCode.USAGE, str(error)) from None
-    except OSError as error:
-        raise CommandFailed(
-            ExitCode.ERROR, f"{error.filename}: {error.strerror}" if error.filename else str(error)
-        ) from None
-
-
-def name_value_pairs(option: str, words: Sequence[str]) -> dict[str, str]:
-    values = {}
-    for word in words:
-        name, equals, value = word.partition("=")
-        values[name] = value
-        if not equals:
-            advice = ", or use --secret for a credential" if option == "--env" else ""
-            raise click.UsageError(f"{option} {word!r}: write it as NAME=VALUE{advice}")
-    return values
-
-
 async def _submit(
     queue: Queue, env: tuple[str, ...], each: str | None, commas: Any, fields: dict[str, Any], **program: Any
 ) -> Job:
@@ -178,23 +121,6 @@ async def _submit(
             for note in getattr(error, "__notes__", ()):
                 echo_err(note)
             raise
-
-
-@contextmanager
-def step_bars() -> Iterator[Callable[[str, int, int], None]]:
-    """Yield a progress callback that shows one bar at a time: one for each upload, then one for adding the items."""
-    from ringraft.client.runs import SUBMIT_STEP
-
-    bars: dict[str, Callable[[int, int], None]] = {}
-    with ExitStack() as shown:
-
-        def progress(step: str, done: int, total: int) -> None:
-            if step not in bars:
-                shown.close()
-                bars[step] = shown.enter_context(count_bar("adding") if step == SUBMIT_STEP else transfer_bar(step))
-            bars[step](done, total)
-
-        yield progress
 
 
 def _name(job: Job) -> str:
