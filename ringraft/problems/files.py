@@ -138,7 +138,7 @@ def stalled_deletions(tables: Tables, release_fault: str | None, now_wall_ms: in
         step = advance(tables, AdvanceDeletion(deletion.number), at)
         why = step.detail if isinstance(step, Rejected) else "the leader has not taken its next step"
         cause = f"the deletion of {first_few(deletion.keys) or 'some runs'} has not ended: {why}"
-        fix = "see what still runs with: ringraft work list --state leased"
+        fix = "see what still runs with: ringraft work list --state running"
         yield Problem(Kind.DELETION_STALLED, "records", WARNING, cause, fix, PAGE, since_wall_ms=deletion.wall_ms)
     if release_fault is not None and any(one.is_done for one in old):
         cause = f"the files of deleted runs are not being freed: {release_fault}"

@@ -162,6 +162,8 @@ class Story:
         """The labels by run or group. A fork has made what it inherits."""
         self.lines = {}
         """By run: the labels of each generation's games and model."""
+        self.ancestors = {}
+        """By run and generation's model: the trained models up to it. A trial from that model descends from them."""
         self.reads = {}
         """By run: the paths whose answers last as long as it does."""
         self.names = {}
@@ -181,6 +183,7 @@ class Story:
         games, model = self.new("games"), self.new("model")
         self.voters.train(run, games, model)
         self.lines.setdefault(run, []).append((games, model))
+        self.ancestors.setdefault(run, {})[model] = [trained for _, trained in self.lines[run]]
         self.note(run, (games, model))
         self.reads.setdefault(run, []).append(f"/training/generation?name=hex8:{run}@{len(self.lines[run])}")
 
@@ -196,14 +199,17 @@ class Story:
         """A fork starts at its parent's newest generation, which then goes on."""
         parent, run = self.random.choice(sorted(self.lines)), self.new("run")
         self.voters.do(ops.Fork(f"{HEX}:{run}", f"{HEX}:{parent}", len(self.lines[parent])))
-        self.lines[run] = list(self.lines[parent])
+        self.lines[run], (_, model) = list(self.lines[parent]), self.lines[parent][-1]
+        self.ancestors[run] = {model: self.ancestors[parent][model]}
         self.note(run, [label for generation in self.lines[run] for label in generation])
         self.train(run)
 
     async def trial(self):
         run, model = self.new("trial"), self.any_file()
         self.voters.promote(run, model)
-        self.note(run, uses=[model])
+        inherited = next((own[model] for own in self.ancestors.values() if model in own), [])
+        self.ancestors[run] = {model: inherited}
+        self.note(run, inherited, [model])
         self.reads[run] = [f"/training/generation?name=hex8:{run}@1"]
 
     async def league(self):
@@ -244,7 +250,7 @@ class Story:
         subject = {"groups": deleted} if is_group else {"runs": [f"hex8:{run}" for run in deleted]}
         made = set().union(*(self.made.pop(owner) for owner in deleted))
         for owner in deleted:
-            for by_owner in (self.uses, self.lines, self.reads):
+            for by_owner in (self.uses, self.lines, self.ancestors, self.reads):
                 by_owner.pop(owner, None)
         expected = made.difference(*self.uses.values()) & voters.stored
         await voters.settle()

@@ -55,7 +55,7 @@ DELETED_OUTPUTS_MAX: Final = 10_000
 IN_STEPS: Final = frozenset(
     {"dataset", "games_page", "volume", "exclusions", "generation", "play_stats", "sample", "ancestry", "config"}
 )
-"""The parts of a run that go by rules of their own, because they can be many or have an order."""
+"""The parts of a run that go by rules of their own: they can be many, have an order, or be shared with a variant."""
 
 Records = dict[RecordId, Any]
 
