@@ -37,7 +37,7 @@ SECTIONS = {
         "loop": ("training.loops:loop", "Train a run: self-play, training and a gate, in a loop."),
         "model": ("training.models:model", "Show, download and roll back the models of a run."),
         "dataset": ("training.dataset:dataset", "Show, exclude, export and import training games."),
-        "delete": ("training.deletion:delete", "Delete runs, and free their games and models."),
+        "delete": ("training.deletion:delete", "Delete runs, or the files of a group or an item."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
         "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
         "tournament": ("training.plans:tournament", "Play several agents against each other."),
