@@ -8,7 +8,7 @@ games whatever other runs have played.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -16,8 +16,9 @@ import msgpack
 
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import sha256_of, unpacked_map
+from ringraft.state.queue.decision import RecordId
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import key_of
+from ringraft.state.training.datasets import TOTAL_MAX, key_of
 from ringraft.state.training.records import TrainingTables
 
 BOOKS_SINCE: Final = 12
@@ -25,31 +26,42 @@ PAIRS_MAX: Final = 1000
 """The pairs that a run remembers, which are those of about 200 generations. It forgets the longest unused first."""
 PAIR_BYTES: Final = 8
 
-Counts = tuple[tuple[bytes, int], ...]
-"""As in ``AncestryRecord.pair_games``."""
 
+class Books:
+    """Numbers the matches that one command adds."""
 
-def number_games(tables: TrainingTables, added: Sequence[NewItem]) -> tuple[list[NewItem], dict[str, Counts]]:
-    """Return a step's items with each match's ``first_game``, and the new counts of the runs in which they changed."""
-    game = game_of_variant(tables, added[0].class_key) if added else None
-    if tables.version < BOOKS_SINCE or game is None or "first_game" not in game.declaration.match_placeholders:
-        return list(added), {}
-    counts: dict[str, dict[bytes, int]] = {}
-    numbered = []
-    for new in added:
-        config = unpacked_map(new.config)
-        if new.work_type == "evaluation" and type(config.get("num_games")) is int:
-            pair, keys = _pair_of(config), _runs_of(tables, new, config)
-            for key in keys:
-                if key not in counts:
-                    counts[key] = dict(tables.ancestries[key].pair_games)
-            if keys:
-                first_game = max(counts[key].pop(pair, 0) for key in keys)
-                new = replace(new, config=msgpack.packb(config | {"first_game": first_game}))
-                for key in keys:
-                    counts[key][pair] = first_game + config["num_games"]
-        numbered.append(new)
-    return numbered, {key: tuple(games.items())[-PAIRS_MAX:] for key, games in counts.items()}
+    def __init__(self, tables: TrainingTables) -> None:
+        self._tables = tables
+        self._counts: dict[str, dict[bytes, int]] = {}
+        """As in ``AncestryRecord.pair_games``, for the runs in which they have changed."""
+
+    def number(self, new: NewItem) -> NewItem:
+        """Return a match with the pair's next ``first_game``, if its program gets that. Any other item stays."""
+        tables = self._tables
+        if tables.version < BOOKS_SINCE or new.work_type != "evaluation":
+            return new
+        game, config = game_of_variant(tables, new.class_key), unpacked_map(new.config)
+        if game is None or "first_game" not in game.declaration.match_placeholders:
+            return new
+        games, keys = config.get("num_games"), _runs_of(tables, new, config)
+        if type(games) is not int or not 0 < games <= TOTAL_MAX or not keys:
+            return new
+        for key in keys:
+            if key not in self._counts:
+                self._counts[key] = dict(tables.ancestries[key].pair_games)
+        pair = _pair_of(config)
+        first_game = max([self._counts[key].pop(pair, 0) for key in keys])
+        for key in keys:
+            self._counts[key][pair] = min(TOTAL_MAX, first_game + games)
+        return replace(new, config=msgpack.packb(config | {"first_game": first_game}))
+
+    def with_counts(self, records: Mapping[RecordId, Any]) -> dict[RecordId, Any]:
+        """Return the command's changed records, with the new counts."""
+        changed = dict(records)
+        for key, counts in self._counts.items():
+            ancestry = changed.get(("ancestry", key)) or self._tables.ancestries[key]
+            changed["ancestry", key] = replace(ancestry, pair_games=tuple(counts.items())[-PAIRS_MAX:])
+        return changed
 
 
 def _agents_of(config: Mapping[str, Any]) -> list[str]:

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import Any
 
 from ringraft.state.model import NewItem, WorkState
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.commands import Claim
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import SEQS_PER_ENTRY, USUAL_LENGTH, CampaignRef, ClassKey, Item, ItemSpec, ShapeKey
 from ringraft.state.queue.scheduling.fair_share import ClassQueue
 from ringraft.state.queue.scheduling.policy import FreeCapacity
+from ringraft.state.training.books import Books
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
 from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
@@ -53,6 +56,7 @@ class CampaignItemFactory:
         self._claimed_paces = {(work_type, variant): unit_us for work_type, variant, unit_us in op.paces}
         self._new_shapes: set[ShapeKey] = set()
         self._changed_tallies: dict[str, TallyRecord] = {}
+        self._books = Books(self._tables)
         self.items: dict[str, Item] = {}
         """The created items, still PENDING, by id and oldest first."""
 
@@ -85,9 +89,9 @@ class CampaignItemFactory:
             joined[key] = CampaignQueue(self, queues.get(key), campaigns)
         return joined.items()
 
-    def records(self) -> dict[RecordId, TallyRecord]:
-        """Return the changed tallies, in the form of ``Decision.records``."""
-        return {("tally", name): tally for name, tally in self._changed_tallies.items()}
+    def records(self) -> dict[RecordId, Any]:
+        """Return the changed tallies and counts of games, in the form of ``Decision.records``."""
+        return self._books.with_counts({("tally", name): tally for name, tally in self._changed_tallies.items()})
 
     def choose(self, campaigns: list[CampaignRecord]) -> CampaignRecord | None:
         """Return the campaign whose turn it is: the highest priority, and among equals the lowest virtual time."""
@@ -219,7 +223,10 @@ class CampaignItemFactory:
         return spec
 
     def _next_item(self, order: CampaignOrder, tally: TallyRecord, units: int) -> NewItem:
-        return next_item(self._tables, order, tally, units)
+        new = next_item(self._tables, order, tally, units)
+        if order.work_type == "evaluation" and "first_game" not in unpacked_map(order.config):
+            return self._books.number(new)
+        return new
 
     def _unused_id(self, wanted_id: str) -> str:
         work_id, suffix = wanted_id, 0

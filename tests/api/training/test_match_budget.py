@@ -51,6 +51,17 @@ async def test_no_pair_skips_or_repeats_a_number_in_any_kind_of_match(run):
     assert mixed == {"gate", "rating", "milestone", "final", "test"}
 
 
+async def test_a_campaign_goes_on_after_the_gate_of_its_pair(run):
+    await run.add(match=WITH_BOOK)
+    await run.post("/loop/start", **TOY, generations=2, num_games=20, final_games=20, rating_share=0)
+    await run.until(lambda item: False)
+    pair = {"candidate": run.model(1), "opponent": run.model(2)}
+    played = 40 + 20  # Its gate, and the final match.
+    await run.post("/campaigns", work_type="evaluation", config=TOY | pair, item_units=10)
+    claimed = await run.post("/work/claim", node_id="w1", work_types=["evaluation"], max_items=2)
+    assert [item["config"]["first_game"] for item in claimed["items"]] == [played, played + 10]
+
+
 async def test_a_seed_gives_the_same_numbers_in_another_run(run):
     await run.add(selfplay=selfplay(), match=WITH_BOOK)
     for name in ("a", "b"):

@@ -15,7 +15,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import ACTIVE, End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
-from ringraft.state.training.books import number_games
+from ringraft.state.training.books import Books
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.generation import Ledger, with_promoted
 from ringraft.state.training.decide.loop import LoopChanges
@@ -42,7 +42,8 @@ def take_step(tables: TrainingTables, op: ops.TakeStep, at: EntryContext) -> Dec
     if isinstance(promotion, Rejected):
         return _fail_step(tables, step, promotion.detail, at)
     added = NewItems(tables, at, step.spec.work_id, step)
-    spawn, pair_games = number_games(tables, op.spawn)
+    books = Books(tables)
+    spawn = [books.number(new) for new in op.spawn]
     fault = added.plan(spawn, [""] * len(spawn), op.then)
     if fault is not None and fault.code == "queue_full":
         return _wait_for_room(step, fault)
@@ -60,11 +61,9 @@ def take_step(tables: TrainingTables, op: ops.TakeStep, at: EntryContext) -> Dec
     ancestry = records.get(("ancestry", key)) or ancestry_of(tables, key)
     if (with_added := with_milestone(tables, ancestry, op.spawn)) is not None:
         records["ancestry", key] = with_added
-    for run, counts in pair_games.items():
-        records["ancestry", run] = replace(records.get(("ancestry", run)) or tables.ancestries[run], pair_games=counts)
     if loop is not None and op.failed_tries is not None:
         records["loop", loop.loop_id] = replace(loop, failed_tries=op.failed_tries)
-    return Decision(Done({}), items, events + added.events, records=records, added=len(added.items))
+    return Decision(Done({}), items, events + added.events, records=books.with_counts(records), added=len(added.items))
 
 
 def _wait_for_room(step: Item, fault: Rejected) -> Decision | Rejected:
