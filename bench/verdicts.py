@@ -2,6 +2,7 @@
 
     python -m bench.verdicts                       ten worlds, in most of which Elo does not add up; about 4 minutes
     python -m bench.verdicts --only bonus --runs 20
+    python -m bench.verdicts --scatter 0 30 62             false answers if models scatter, for wins and points
     python -m bench.verdicts --planners --generations 20   loops and campaigns through their planners, where Elo holds
     python -m bench.verdicts --tables --generations 20     2, 3 and 4 players, with unequal seats, ties and void games
 
@@ -25,7 +26,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.progress import track
 
-from bench import world_runs
+from bench import scatter, world_runs
 from bench.worlds import WORLDS
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
@@ -317,9 +318,9 @@ def name_of(case: Case) -> str:
     return f"{case.generations} {case.curve} {case.planner}{details}"
 
 
-def _seeds(name: str, runs: int) -> Iterable[int]:
+def _seeds(name: str, runs: int, first: int = 0) -> Iterable[int]:
     console = Console(stderr=True)
-    return track(range(runs), name, console=console, transient=True, disable=not console.is_terminal)
+    return track(range(first, first + runs), name, console=console, transient=True, disable=not console.is_terminal)
 
 
 def measure_worlds(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
@@ -331,6 +332,15 @@ def measure_worlds(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapp
             lengths = ((seed, long if seed < LONG_SHARE * runs else short) for seed in _seeds(name, runs))
             seen = [world_runs.watch(world, seed, length, options.options) for seed, length in lengths]
             yield name, runs, world_runs.summarize(world, seen)
+
+
+def measure_scatter(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
+    """Yield the same for each world with each scatter, for wins and for points."""
+    runs = options.runs or WORLD_RUNS
+    for name, world in scatter.worlds(options.scatter):
+        if options.only in name:
+            seen = [scatter.watch(world, seed, options.options) for seed in _seeds(name, runs, options.first_seed)]
+            yield name, runs, scatter.summarize(world, seen)
 
 
 def measure_cases(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
@@ -348,10 +358,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--options", type=json.loads, default={}, help='loop settings, such as {"rating_share": 0.1}')
     parser.add_argument("--planners", action="store_true", help="run the cases that go through the planners instead")
     parser.add_argument("--tables", action="store_true", help="run those that are played seat by seat instead")
+    parser.add_argument("--scatter", type=float, nargs="+", metavar="ELO", help="only count answers, at these scatters")
+    parser.add_argument("--first-seed", type=int, default=0, help="of the runs with --scatter")
     parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS), help="of these two kinds of cases")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    for name, runs, figures in (measure_cases if options.planners or options.tables else measure_worlds)(options):
+    measure = measure_cases if options.planners or options.tables else measure_worlds
+    for name, runs, figures in (measure_scatter if options.scatter else measure)(options):
         text = f"{name:<34}" + "  ".join(f"{key} {value!s:>5}" for key, value in figures.items())
         print(json.dumps({"case": name, "runs": runs, **figures}) if options.json else text, flush=True)
     return 0

@@ -21,13 +21,14 @@ from ringraft.training.history.lines import Line, verdict_of
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.ratings import decline
+from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Decision, Tally
 from ringraft.training.ratings.sums import ResultSums
 
 ANCHOR: Final = "random"
-ANCHOR_SKILL, FIRST_SKILL = 200.0, 400.0
+ANCHOR_SKILL: Final = 200.0
 CHECKED: Final = (10, 60, 300)
 """The generations at which the intervals are compared with the truth."""
 LOOKS: Final = frozenset((*CHECKED, 2, 3, 4, 6, 9, 14, 21, 32, 48, 72, 108, 162, 243))
@@ -62,12 +63,12 @@ class WorldRun:
         games = self._loop.settings.num_games
         self.games += games
         if not self._bests:
-            self._players[model] = Player(FIRST_SKILL, 0)
+            self._players[model] = self._world.train(None, generation, self._random)
             self._bests.append(model)
             self._play("rate", model, ANCHOR, self._loop.settings.judge_games)
             return
         best, gate = self._bests[-1], self._judge.gate
-        self._players[model] = self._world.train(self._players[best], generation)
+        self._players[model] = self._world.train(self._players[best], generation, self._random)
         tally = Tally(draws=gate.games) if gate.is_open else self._play("gate", model, best, gate.games, is_gate=True)
         if gate.decide(tally) is Decision.BETTER:
             self._earlier = with_replaced(self._earlier, best)
@@ -93,8 +94,7 @@ class WorldRun:
         return tally
 
     def _draw(self, candidate: str, opponent: str, games: int) -> Tally:
-        chances = self._world.chances(self._players[candidate], self._players[opponent])
-        return Tally(*self._random.multinomial(games, chances).tolist())
+        return self._world.play(self._players[candidate], self._players[opponent], games, self._random)
 
     def look(self) -> Verdict:
         """Return the verdict, and tell the planner which opponents are distant, as the leader does."""
@@ -102,6 +102,9 @@ class WorldRun:
         opponents = [ANCHOR, *(model for _, model in self._earlier)]
         distant = decline.distant_opponents(ratings, self._bests[::-1], opponents)
         self._judge = replace(self._judge, standing=replace(self._judge.standing, distant=distant))
+        return self._verdict_on(ratings)
+
+    def _verdict_on(self, ratings: Ratings) -> Verdict:
         numbers = {model: number for number, model in enumerate(self._models, 1)}
         rated = {row.model: row for row in ratings.rows if row.model in numbers}
         line = Line(numbers, [], self._bests[-1], ratings, None, rated)

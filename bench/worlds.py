@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings.statistics import ELO_SCALE, elo_of, expected_score
+import numpy as np
+from numpy.typing import NDArray
 
+from ringraft.games.points import PointSums, Sums
+from ringraft.training.ratings.statistics import ELO_SCALE, Tally, elo_of, expected_score
+
+FIRST_SKILL: Final = 400.0
 BONUS_KEPT: Final = 0.6
 """The share of a bonus against a model that is left against that model's parent."""
 BLUNDER_ELO: Final = 400.0
 """Where games are drawn unless one side blunders, a player of this skill blunders in half of its games."""
+TAIL_FREEDOM: Final = 4
+"""The scatter of models and the luck of a round follow Student's t, as in ``month.truth``."""
+RARE_CHANCE: Final = 0.1
+"""In a game for points, a model's style gives it a rare large win or loss, which the other rounds make up for."""
+ELO_PER_POINT: Final = 200.0
+"""A round's luck is about 1.7 points, so a lead is as hard to see in points as in wins."""
 
 
 class Player(NamedTuple):
@@ -18,6 +30,10 @@ class Player(NamedTuple):
     """In Elo."""
     depth: int | None = None
     """The number of a model's ancestors. None for a fixed agent."""
+    offset: float = 0.0
+    """The part of its skill that is scatter around the run's level. Its children do not inherit it."""
+    style: int = 0
+    """1 if its rare rounds are wins, and -1 if they are losses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +50,27 @@ class World:
     """A game is drawn unless exactly one side blunders, as in tic-tac-toe."""
     players: int = 2
     has_gate: bool = True
+    scatter: float = 0.0
+    """The standard deviation of the models around the run's level, in Elo."""
+    has_points: bool = False
 
-    def train(self, parent: Player, generation: int) -> Player:
+    def train(self, parent: Player | None, generation: int, random: np.random.Generator) -> Player:
+        offset = self.scatter * float(_heavy_tailed(random, 1)[0]) if self.scatter else 0.0
+        style = 2 * int(random.integers(2)) - 1 if self.has_points else 0
+        if parent is None:
+            return Player(FIRST_SKILL + offset, 0, offset, style)
         is_gaining = self.gains_until is None or generation <= self.gains_until
-        return Player(parent.skill + self.gain * is_gaining, (parent.depth or 0) + 1)
+        level = parent.skill - parent.offset + self.gain * is_gaining
+        return Player(level + offset, (parent.depth or 0) + 1, offset, style)
+
+    def play(self, player: Player, opponent: Player, games: int, random: np.random.Generator) -> Tally:
+        if not self.has_points:
+            return Tally(*random.multinomial(games, self.chances(player, opponent)).tolist())
+        rare = (random.random((2, games)) < RARE_CHANCE) - RARE_CHANCE
+        styles = (player.style * rare[0] - opponent.style * rare[1]) / math.sqrt(RARE_CHANCE * (1 - RARE_CHANCE))
+        leads = self._lead(player, opponent) / ELO_PER_POINT + styles + _heavy_tailed(random, games)
+        lead, wins = Sums(games, float(leads.sum()), float(leads @ leads)), int((leads > 0).sum())
+        return Tally(wins, 0, games - wins, points=PointSums(lead, Sums(games), lead))
 
     def has_no_gain(self, generation: int) -> bool:
         """Return whether a "Yes" at this generation is false: no skill was gained in the newer half of the run."""
@@ -68,6 +101,11 @@ class World:
         if player.depth is None or opponent.depth is None or player.depth <= opponent.depth:
             return 0.0
         return self.bonus * BONUS_KEPT ** (player.depth - opponent.depth - 1)
+
+
+def _heavy_tailed(random: np.random.Generator, count: int) -> NDArray[np.float64]:
+    """Return values with a variance of 1."""
+    return random.standard_t(TAIL_FREEDOM, count) * math.sqrt(1 - 2 / TAIL_FREEDOM)
 
 
 WORLDS: Final = {
