@@ -19,7 +19,6 @@ from bench.world_runs import LOOKS, WorldRun
 from bench.worlds import World
 from ringraft.games import points
 from ringraft.games.loop_settings import LoopSettings
-from ringraft.training.planners.checking import EXTRA_FACTOR
 from ringraft.training.planners.judging import Gate, MinScore
 from ringraft.training.ratings.statistics import Decision, Tally
 
@@ -53,10 +52,7 @@ def passes(pair: str, random: np.random.Generator) -> tuple[bool, bool]:
     settings = LoopSettings.of({})
     test = MinScore(settings.threshold, points.SIDES)
     gate, tally = Gate(test, settings.judge_games), play(pair, settings.judge_games, random)
-    by_rounds = test.decide(tally) is Decision.BETTER
-    while gate.decide(tally) is Decision.UNDECIDED and tally.games <= EXTRA_FACTOR * gate.games:
-        tally += play(pair, gate.games, random)
-    return by_rounds, gate.decide(tally) is Decision.BETTER
+    return test.decide(tally) is Decision.BETTER, gate.decide(tally) is Decision.BETTER
 
 
 class EqualRun(WorldRun):

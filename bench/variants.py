@@ -120,7 +120,8 @@ async def compare(
     if verdict["gain"] is None or verdict["recent_gain"] is None:
         raise SystemExit(f"{variant} has no headline: {verdict['detail']}")
     played = verdict["generation"]
-    leads = {verdict["first_generation"]: verdict["gain"], verdict["since_generation"]: verdict["recent_gain"]}
+    rows = (row for row in progress["milestones"] if row["generation"] == played and row["agent"] is None)
+    leads = {row["opponent_generation"]: row["elo"] for row in rows}
     files = {number: str(directory / models[number]["model"]) for number in (played, *leads)}
     for number, file in files.items():
         content = bytearray()

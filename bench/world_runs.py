@@ -17,7 +17,7 @@ import numpy as np
 from bench.worlds import Player, World
 from ringraft.responses.ratings import Verdict
 from ringraft.state.training.results import with_replaced
-from ringraft.training.history.lines import Line, verdict_of
+from ringraft.training.history.lines import Line, run_of, verdict_of
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.ratings import decline
@@ -26,6 +26,7 @@ from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Decision, Tally
 from ringraft.training.ratings.sums import ResultSums
+from ringraft.training.ratings.verdict import has_outclassed_first
 
 ANCHOR: Final = "random"
 ANCHOR_SKILL: Final = 200.0
@@ -53,6 +54,7 @@ class WorldRun:
         self._bests: list[str] = []
         self._earlier: tuple[tuple[int, str], ...] = ()
         self._last_milestone: tuple[int, str] | None = None
+        self._is_first_outclassed = False
         self.games = 0
 
     def add_generation(self) -> None:
@@ -80,6 +82,7 @@ class WorldRun:
     def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
         best = self._bests[-1]
         schedule = Schedule.of(self._models, set(self._bests), self._bests[0], best, self._last_milestone)
+        schedule = replace(schedule, is_first_outclassed=self._is_first_outclassed)
         judge = replace(self._judge, standing=replace(self._judge.standing, best=best, milestones=schedule))
         if milestone := judge.milestone_matches("", best, games, None):
             self._last_milestone = generation, best
@@ -108,7 +111,9 @@ class WorldRun:
         numbers = {model: number for number, model in enumerate(self._models, 1)}
         rated = {row.model: row for row in ratings.rows if row.model in numbers}
         line = Line(numbers, [], self._bests[-1], ratings, None, rated)
-        return verdict_of(replace(line, bests=frozenset(self._bests), is_training=True))
+        line = replace(line, bests=frozenset(self._bests), is_training=True)
+        self._is_first_outclassed = has_outclassed_first(ratings, run_of(line))
+        return verdict_of(line)
 
     def true_elo(self, generation: int, older: int) -> float:
         player, opponent = (self._players[self._models[number - 1]] for number in (generation, older))

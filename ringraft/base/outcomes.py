@@ -79,10 +79,32 @@ def first_few(names: Sequence[str], limit: int = RUNS_SHOWN) -> str:
 
 def mean_text(mean: Mapping[str, Any]) -> str:
     """Mean points with their interval, as in ``54.2 (48.1 to 60.3)``."""
-    value, low, high = (
-        f"{mean[part]:,.0f}" if abs(mean[part]) >= 100 else f"{mean[part]:.3g}" for part in ("value", "low", "high")
-    )
+    value, low, high = (_points_text(mean[part]) for part in ("value", "low", "high"))
     return f"{value} ({low} to {high})"
+
+
+def lead_text(lead: Mapping[str, Any], *, is_points: bool, sign: str = "+") -> str:
+    """A lead with its interval, as in ``+0.24 points a game (+0.11 to +0.37)``."""
+    if not is_points:
+        return elo_text(lead, sign=sign)
+    value, low, high = (_points_text(lead[part], sign) for part in ("value", "low", "high"))
+    return f"{value} points a game ({low} to {high})"
+
+
+def _points_text(points: float, sign: str = "-") -> str:
+    return f"{points:{sign},.0f}" if abs(points) >= 100 else f"{points:{sign}.3g}"
+
+
+def gain_text(verdict: Mapping[str, Any]) -> str | None:
+    """The figure beside a verdict's answer. A voter of release 0.7 sends no ``lead``."""
+    if verdict.get("fall") or not verdict["gain"]:
+        return None
+    if (lead := verdict.get("lead")) is None:
+        return f"{elo_text(verdict['gain'])} at generation {verdict['generation']}"
+    when = f"at generation {lead['generation']}"
+    if lead["since_generation"] != verdict["first_generation"]:
+        when = f"from generation {lead['since_generation']} to {lead['generation']}"
+    return f"{lead_text(lead, is_points=lead['unit'] == 'points')} {when}"
 
 
 def score_text(score: Mapping[str, Any]) -> str:
@@ -98,12 +120,10 @@ def short_answer(verdict: Mapping[str, Any]) -> str:
 
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
+    parts = [short_answer(verdict), gain_text(verdict)]
     if (score := verdict.get("mean_score")) and not verdict.get("fall"):
-        return f"{short_answer(verdict)}, a mean score of {score_text(score)}"
-    gain = None if verdict.get("fall") else verdict["gain"]
-    if not gain:
-        return short_answer(verdict)
-    return f"{short_answer(verdict)}, {elo_text(gain)} at generation {verdict['generation']}"
+        parts.append(f"a mean score of {score_text(score)}")
+    return ", ".join(filter(None, parts))
 
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:

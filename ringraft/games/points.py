@@ -2,7 +2,7 @@
 
 In a *round*, each side plays the same deals from each seat, with the other side in all other seats. The side with more
 points has won it. Equal sides therefore score 0.5, however the points are spread. Everything outside the worker takes a
-round for one game of two players, and the sums of the points travel beside the counts.
+round for one game of two players. The sums of the points travel beside the counts, and decide who is stronger.
 """
 
 from __future__ import annotations

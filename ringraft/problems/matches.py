@@ -24,7 +24,6 @@ from ringraft.training.history.loops import settings_of
 from ringraft.training.history.result_table import VoidGames
 from ringraft.training.history.results import Results
 from ringraft.training.planners.judging import MinScore
-from ringraft.training.ratings.points import LONGER_ROUNDS
 from ringraft.training.ratings.statistics import Decision, Tally, wilson
 
 REJECTED_MIN: Final = 3
@@ -70,8 +69,6 @@ def _undecided(training: Training, loop: LoopRecord) -> Problem | None:
     void = sum(entry["errors"] or 0 for entry in undecided)
     why = f"{void:,} games without a result could have changed the outcome"
     fix = "repair the match or the machines whose items fail; to see the void games, run ringraft elo workers"
-    if not void and all("points" in entry for entry in undecided):
-        why, fix = "they won most rounds without a clear lead in points", LONGER_ROUNDS
     cause = f"{len(undecided)} of its last {len(judged)} models were not promoted, because {why}"
     return training.problem(Kind.GATE_UNDECIDED, ERROR, "cannot judge its models", cause, fix)
 

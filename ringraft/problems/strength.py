@@ -24,7 +24,7 @@ from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.changes import before_changes
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
-from ringraft.training.ratings.decline import RECENT_MIN, WARM_UP_GENERATIONS, recent_generations
+from ringraft.training.ratings.decline import RECENT_MIN, WARM_UP_GENERATIONS, is_slight, recent_generations
 from ringraft.training.ratings.statistics import between_two
 from ringraft.training.ratings.verdict import State
 
@@ -123,7 +123,8 @@ def _best_generation(tables: Tables, key: str) -> int:
 def _far_weaker(loop: LoopRecord, rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     scored = (one for one in rejected if one.get("score") is not None and not one.get("is_undecided"))
     players = players_of(loop.class_key)
-    return list(takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored))
+    routed = takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored)
+    return list(takewhile(lambda one: not is_slight(one), routed))
 
 
 def _fall_text(loop: LoopRecord, fall: Check) -> str:

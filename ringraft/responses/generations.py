@@ -50,3 +50,5 @@ class GenerationsCompared(Words):
     """The estimate of the ratings, with its 95 % interval. None unless rating games link the two."""
     measured: Interval | None
     """The same from the rating games between the two, on which the answer rests. None if they have not met."""
+    points_lead: Interval | None
+    """In a game for points: the lead per game in those games, which decides."""

@@ -34,7 +34,7 @@ class Leaderboard(TypedDict):
     next_cursor: str | None
     digest: str
     warnings: NotRequired[list[str]]
-    """Names the variants whose ratings do not hold, or whose rounds and points disagree."""
+    """Names the variants whose ratings do not hold."""
 
 
 class RatedResult(TypedDict):
@@ -50,6 +50,8 @@ class RatedResult(TypedDict):
     draws: int | None
     losses: int | None
     points: list[float] | None
+    points_lead: float | None
+    """In a game for points: the first agent's mean lead per game."""
     is_rated: bool
     is_gate: bool
     distinct: int | None
@@ -202,17 +204,30 @@ class MeanPoints(TypedDict):
     agent_points: NotRequired[Interval]
 
 
+class VerdictLead(Interval):
+    """The lead of `generation` over `since_generation`, in Elo or in points per game."""
+
+    unit: Literal["elo", "points"]
+    generation: int
+    since_generation: int
+
+
 class Verdict(Words):
+    lead: NotRequired[VerdictLead]
+    """The figure to show beside the answer: the gain, or the recent step if that says more."""
     mean_score: NotRequired[MeanPoints]
     """In a game of one player: that of the best model, or else of the newest earlier one that has played."""
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]
     generation: int | None
     """The generation that has played, which may be older than the best."""
     gain: Interval | None
-    """From its games against `first_generation`. A perfect score has its `low` as `value`, and 1200 as `high`."""
+    """From its games against `first_generation`. A perfect score has its `low` as `value`, and 1200 as `high`.
+
+    Once the first model no longer scores, this stays as it was last measured.
+    """
     first_generation: int | None
     recent_gain: Interval | None
-    """The same against `since_generation`."""
+    """The same for it and the best models before it, against `since_generation` and those before that."""
     since_generation: int | None
     newer_models: int
     uneven_score: NotRequired[float]
@@ -235,6 +250,7 @@ class MilestoneScore(TypedDict):
     score: Interval
     """0.5 is even for any number of players."""
     elo: Interval
+    points: NotRequired[MatchPoints]
 
 
 class Progress(TypedDict):
@@ -366,6 +382,8 @@ class Match(TypedDict):
     draws: int
     losses: int
     elo: Interval | None
+    points_lead: NotRequired[Interval]
+    """In a game for points: the first side's lead per game, which decides."""
     verdict: MatchVerdict | None
     why: str | None
 

@@ -161,17 +161,20 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
   );
 }
 
-/** The table columns of both sides' mean points, if any row is of a game for points. */
+/** The table columns of the lead and of both sides' mean points, if any row is of a game for points. */
 export function pointsColumns(rows, isTurned = false) {
   if (!rows.some((row) => row.points)) return [];
   const cell = (side) => (row) => {
     if (!row.points) return NONE;
-    const [value, range] = meanParts(row.points[side]);
+    const mean = row.points[side];
+    const isNegated = isTurned && side === "lead";
+    const [value, range] = meanParts(isNegated ? { value: -mean.value, low: -mean.high, high: -mean.low } : mean);
     return [h("b", value), h("span.muted.wide", range)];
   };
   const [own, other] = isTurned ? ["opponent", "candidate"] : ["candidate", "opponent"];
   return [
-    ["Points", cell(own), "number"],
+    ["Points ahead", cell("lead"), "number"],
+    ["Points", cell(own), "number wide"],
     ["Opponent's points", cell(other), "number wide"],
   ];
 }

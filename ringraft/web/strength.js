@@ -36,14 +36,18 @@ export function strengthVerdict(progress) {
   const best = bestModel(progress);
   if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
-  if (progress.verdict?.mean_score) {
-    const { points, generation } = progress.verdict.mean_score;
-    const [value, interval] = meanParts(points);
-    return { ...shown, headline: `Mean score ${value}`, range: `${interval} at generation ${generation}` };
-  }
+  const { lead = gain && { ...gain, generation: progress.verdict.generation }, mean_score: score } = progress.verdict ?? {};
   if (gain) {
-    const [value, interval] = eloParts(gain);
-    return { ...shown, headline: `${value} Elo`, range: `${interval} at generation ${progress.verdict.generation}` };
+    const isPoints = lead.unit === "points";
+    const [value, interval] = isPoints ? meanParts(lead) : eloParts(lead);
+    const isStep = lead.unit && lead.since_generation !== progress.verdict.first_generation;
+    const when = isStep ? `from generation ${lead.since_generation} to` : "at generation";
+    const headline = `${value} ${isPoints ? "points a game ahead" : "Elo"}`;
+    return { ...shown, headline, range: `${interval} ${when} ${lead.generation}` };
+  }
+  if (score) {
+    const [value, interval] = meanParts(score.points);
+    return { ...shown, headline: `Mean score ${value}`, range: `${interval} at generation ${score.generation}` };
   }
   if (models.length === 0) {
     return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };
@@ -90,7 +94,7 @@ export function eloChart(progress, { size, withBaselines = false, marks = [] } =
     : [series("Elo", "blue", "marked", confirmed(() => true))];
   all.push(series("Provisional", "gray", "dots", (model) => model.is_provisional && !model.is_abandoned));
   all.push(series("Abandoned", "amber", "dots", (model) => model.is_abandoned));
-  all.push(...measuredSeries(models, progress.milestones ?? []));
+  all.push(...measuredSeries(models, progress.milestones ?? [], progress.verdict?.first_generation));
   return chart({
     label: "Estimated Elo by generation, with 95% intervals",
     size,
@@ -105,9 +109,10 @@ export function eloChart(progress, { size, withBaselines = false, marks = [] } =
 }
 
 /** Each milestone's result against an earlier model, added to that model's estimate. A perfect score has no place. */
-function measuredSeries(models, milestones) {
+function measuredSeries(models, milestones, first) {
   const estimates = new Map(models.map((model) => [model.generation, model.elo]));
   const againstModels = milestones.filter((row) => estimates.has(row.opponent_generation));
+  const isAgainstFirst = (row) => row.opponent_generation === first;
   const series = (label, color, choose) => {
     const rows = models.map(({ generation }) => {
       const row = choose(againstModels.filter((played) => played.generation === generation));
@@ -122,8 +127,8 @@ function measuredSeries(models, milestones) {
     };
   };
   return [
-    series("Measured against the first model", "green", (rows) => rows[0]),
-    series("Measured against a later one", "violet", (rows) => rows[1]),
+    series("Measured against the first model", "green", (rows) => rows.find(isAgainstFirst)),
+    series("Measured against a later one", "violet", (rows) => rows.findLast((row) => !isAgainstFirst(row))),
   ];
 }
 

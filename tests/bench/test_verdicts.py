@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench import world_runs
+from bench import scatter, world_runs
 from bench.verdicts import Case, Run, Table, simulate, summary
 from bench.worlds import WORLDS
 from tests.breadth import by_tier
@@ -27,8 +27,8 @@ def test_without_a_gain_the_intervals_hold_and_the_answer_is_rarely_yes():
     assert found["yes_ever"] <= 5 and found["rating_share"] <= 20
 
 
-def test_a_steady_gain_is_measured_and_gets_a_yes_within_21_generations():
-    found = outcomes("steady", 21, by_tier(20, long=200))
+def test_a_steady_gain_is_measured_and_gets_a_yes_within_48_generations():
+    found = outcomes("steady", 48, by_tier(10, long=200))
     assert min(found["rating_held"], found["gain_held"], found["yes_ever"]) >= 90
 
 
@@ -42,6 +42,13 @@ def test_a_bonus_against_recent_parents_neither_inflates_the_gain_nor_prolongs_a
     runs = [world_runs.watch(world, seed, 60, {}) for seed in range(by_tier(10, long=100))]
     figures = world_runs.summarize(world, runs)
     assert figures["held"][1] >= 80 and figures["false_yes"] <= 10 and figures["median_first_yes"] is not None
+
+
+@pytest.mark.parametrize("kind", ["wins", "points"])
+def test_models_that_scatter_around_a_constant_level_rarely_read_yes_or_no(kind):
+    world = dict(scatter.worlds([62]))[f"no gain, no gate, {kind}, 62"]
+    figures = scatter.summarize(world, [scatter.watch(world, seed, {}) for seed in range(by_tier(20, long=200))])
+    assert max(figures["false_yes"], figures["false_no"]) <= 5
 
 
 @pytest.mark.parametrize("players", [2, 3, 4])

@@ -105,7 +105,7 @@ async def test_overview_shows_strength_gpus_and_failures_and_links_to_output(pag
     await page.shows("#gpus", "GPU 1 of w1 has been idle")
     assert "$3.60 per hour" in await page.text("#gpus")
     assert await page.text("#strength .badge") == "Yes"
-    assert "Against generation 1, generation 6 won" in await page.text("#strength")
+    assert "Generation 6 won" in await page.text("#strength")
     assert await page.column("#failed .count") == ["3", "1"]
     assert "CUDA out of memory" in await page.text("#failed li") and "onerror" in await page.text("#failed")
     assert "1 render item cannot run" in await page.text("#attention")

@@ -42,10 +42,8 @@ from ringraft.training.history.leaderboard import rating_view, result_view, work
 from ringraft.training.history.progress import origins
 from ringraft.training.history.result_table import digest_of
 from ringraft.training.history.results import Results
-from ringraft.training.ratings import imports, points
+from ringraft.training.ratings import imports
 from ringraft.training.ratings.answers import uneven_text
-from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.measured import first_disagreement
 from ringraft.training.ratings.results import (
     BUCKETS,
     GAMES_MAX,
@@ -164,24 +162,6 @@ async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Ra
     return rows
 
 
-async def _points_warnings(call: Call, variant: str, ratings: Ratings, listed: list[Rating]) -> list[str]:
-    """Return a warning if a listed agent ranks above another by rounds that their points do not bear out."""
-    disagreement = await asyncio.to_thread(first_disagreement, ratings, {row["agent"] for row in listed})
-    if disagreement is None:
-        return []
-    *agents, rounds = disagreement
-    pair = [rating_view(0, rating, {}) for rating in map(ratings.of, agents) if rating is not None]
-    higher, lower = map(_label, await _with_origins(call, variant, "", pair))
-    return [f"{higher} ranks above {lower}, but {points.warning(rounds, 'it')}"]
-
-
-def _label(row: Rating) -> str:
-    """Return a name by which commands accept the agent."""
-    if row["generation"] is None:
-        return row["name"] or row["agent"]
-    return f"{RunKey.join(row['config'], row['experiment'] or '')}@{row['generation']}"
-
-
 async def leaderboard(call: Call) -> Leaderboard:
     """Return the ratings, strongest first within each variant."""
     results, (config, experiment), limit = results_of(call), _selected(call), call.query.get("limit", PAGE_DEFAULT)
@@ -210,7 +190,6 @@ async def leaderboard(call: Call) -> Leaderboard:
                     found = [(rank, one) for rank, one in found if model_of(one.model)[0] in own]
                 ranked = [rating_view(rank, one, ratings.first_seen) for rank, one in found[first:last]]
                 rows += await _with_origins(call, each, experiment, ranked)
-                warnings += await _points_warnings(call, each, ratings, ranked)
                 if len(found) > last:
                     next_cursor = f"{each}~{last}"
                     break

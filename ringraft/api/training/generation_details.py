@@ -29,9 +29,9 @@ from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import details_of
 from ringraft.training.history.recipes import seed_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
-from ringraft.training.ratings.measured import measured_lead, measured_rounds
-from ringraft.training.ratings.points import lead_of
-from ringraft.training.ratings.statistics import Interval, Tally
+from ringraft.training.ratings.measured import measured_lead
+from ringraft.training.ratings.score import Lead
+from ringraft.training.ratings.statistics import Interval
 
 PAGE_MAX: Final = 500
 
@@ -103,12 +103,10 @@ async def compare(call: Call) -> GenerationsCompared:
     first = first_line.rated.get(first_model)
     second = second_line.rated.get(second_model)
     lead = measured = None
-    rounds = Tally()
     if first is not None and second is not None:
         lead = await asyncio.to_thread(first_line.ratings.difference, second.model, first.model)
         measured = await asyncio.to_thread(measured_lead, first_line.ratings, second.model, first.model)
-        rounds = await asyncio.to_thread(measured_rounds, first_line.ratings, second.model, first.model)
-    words = _words(call.query["first"], call.query["second"], lead, measured, rounds)
+    words = _words(call.query["first"], call.query["second"], lead, measured)
     if measured is None:
         words["detail"] += f" To play them: ringraft elo match {second_key}@{second_number} {first_key}@{first_number}"
     if first_model == second_model:
@@ -121,7 +119,8 @@ async def compare(call: Call) -> GenerationsCompared:
             _rated(second_line, second_key, second_number, second_model),
         ],
         "difference": interval_view(lead),
-        "measured": interval_view(measured),
+        "measured": interval_view(measured and measured.elo),
+        "points_lead": interval_view(measured and measured.points),
         "answer": words["answer"],
         "detail": words["detail"],
     }
@@ -139,9 +138,9 @@ def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
     }
 
 
-def _words(first: str, second: str, estimate: Interval | None, measured: Interval | None, rounds: Tally) -> Words:
+def _words(first: str, second: str, estimate: Interval | None, measured: Lead | None) -> Words:
     if measured is not None:
-        return between(second, first, measured, rounds, lead_of(rounds.points))
+        return between(second, first, measured)
     if estimate is not None:
         return unplayed(second, first, estimate)
     return {"answer": "Not comparable", "detail": f"No rating games link {first} and {second}."}

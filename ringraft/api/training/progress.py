@@ -130,8 +130,9 @@ def routes() -> list[Route]:
                   "contain `loss`. `elo` is the rating "
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
                   "rests on games that decided a promotion. `verdict` says whether the models that are not abandoned "
-                  "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, and `recent_gain` "
-                  "over `since_generation`, each from the games between the two. `milestones` has all such "
+                  "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, from their games. "
+                  "`recent_gain` is that of a few models up to it over as many up to `since_generation`. `lead` is "
+                  "the figure to show, which is in points in a game for points. `milestones` has all such "
                   "scores, and those against fixed agents. `games` counts self-play, "
                   "and `stats` has the means of its results' `stats` for each generation that played. "
                   + AGE_DOC,

@@ -52,15 +52,24 @@ def interval_columns(heading: str, name: str, *, is_signed: bool = False) -> dic
 
 def points_columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, Cell]:
     """The columns of both sides' mean points, if any of the rows is of a game for points."""
+    return _means(rows, "POINTS", "candidate") | _means(rows, "OPPONENT'S POINTS", "opponent")
 
-    def cell(side: str, part: str | None) -> Cell:
+
+def with_lead(columns: dict[str, Cell], rows: Iterable[Mapping[str, Any]], *, before: str) -> dict[str, Cell]:
+    """Add the lead in points. Programs read the columns of CSV by their places, so there it comes last."""
+    cells = list(columns.items())
+    place = len(cells) if wants_csv() else list(columns).index(before)
+    return dict(cells[:place]) | _means(rows, "!POINTS AHEAD", "lead") | dict(cells[place:])
+
+
+def _means(rows: Iterable[Mapping[str, Any]], heading: str, side: str) -> dict[str, Cell]:
+    def cell(part: str | None) -> Cell:
         return lambda row: (means := row.get("points")) and (means[side][part] if part else mean_text(means[side]))
 
     if not any(row.get("points") for row in rows):
         return {}
     parts: dict[str, str | None] = {"": "value", " LOW": "low", " HIGH": "high"} if wants_csv() else {"": None}
-    sides = {"!POINTS": "candidate", "OPPONENT'S POINTS": "opponent"}
-    return {f"{name}{end}#": cell(side, part) for name, side in sides.items() for end, part in parts.items()}
+    return {f"{heading}{end}#": cell(part) for end, part in parts.items()}
 
 
 def _part(name: str, part: str) -> Cell:

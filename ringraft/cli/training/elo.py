@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import elo_text, even_text, score_text, short_answer
+from ringraft.base.outcomes import even_text, gain_text, score_text, short_answer
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -33,7 +33,7 @@ from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments, matrix, result_commands, result_exclusions
-from ringraft.cli.training.agents import agent_text, interval_columns, short_agent
+from ringraft.cli.training.agents import agent_text, interval_columns, short_agent, with_lead
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
@@ -184,11 +184,10 @@ async def progress(target: Target, run: RunKey | None) -> None:
     found, known = await _progress_of(target, run)
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
-    bounds: Answer = None if verdict.get("fall") else verdict["gain"]
-    gain = bounds and f"{elo_text(bounds)} at generation {verdict['generation']}"
+    gain = gain_text(verdict)
     fields = [("run", found["config"]), ("stronger", short_answer(verdict)), ("gain", gain), ("why", verdict["detail"])]
     if "mean_score" in verdict:
-        fields.insert(2, ("mean score", score_text(verdict["mean_score"])))
+        fields.insert(3, ("mean score", score_text(verdict["mean_score"])))
     answer = {"config": found["config"], "best": found["best"], **verdict}
     render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
 
@@ -202,7 +201,7 @@ async def milestones(target: Target, run: RunKey | None) -> None:
 
     The default is the most recently active run.
 
-    Each time the run has grown by half, its best model plays these opponents. A score of 0.5 is even.
+    Each time the run has grown by half, its newest best models play these opponents. A score of 0.5 is even.
 
     \b
     Examples:
@@ -224,6 +223,7 @@ async def milestones(target: Target, run: RunKey | None) -> None:
         "+HIGH#": lambda row: f"{row['score']['high']:.3f}",
         **interval_columns("ELO#", "elo", is_signed=True),
     }
+    columns = with_lead(columns, found["milestones"], before="WINS#")
     rows = Rows("items", columns, f"{found['config']} has not finished a milestone")
     render({"config": found["config"], "items": found["milestones"]}, rows)
 

@@ -10,7 +10,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import activity_of, cost_text, even_note, outcome_of, record_text, use_text, verdict_text
+from ringraft.base.outcomes import (
+    activity_of,
+    cost_text,
+    even_note,
+    lead_text,
+    outcome_of,
+    record_text,
+    use_text,
+    verdict_text,
+)
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
@@ -33,6 +42,7 @@ from ringraft.cli.training.agents import (
     rating_columns,
     rating_text,
     short_agent,
+    with_lead,
 )
 from ringraft.cli.training.generations import generations_text, rollback_lines
 from ringraft.cli.training.loop_selection import Selection, selecting
@@ -180,7 +190,8 @@ def _best_text(model: str | None, rated: Report) -> str | None:
 
 def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
-    return f"{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
+    lead = f"led by {lead_text(final['points']['lead'], is_points=True)}, and " if "points" in final else ""
+    return f"{lead}{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
 
 
 def _void_text(final: Report) -> str:
@@ -239,7 +250,8 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
-    history_table = Rows("history", columns | {"+SHA-256": "model"})
+    columns["+SHA-256"] = "model"
+    history_table = Rows("history", with_lead(columns, history, before="GATE SCORE#") if has_gate else columns)
     return (history_table, LEAGUE) if shown.get("league") else (history_table,)
 
 

@@ -38,7 +38,7 @@ from ringraft.cli.support.request import Cell, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.agents import agent_text, interval_columns, points_columns
+from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, with_lead
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
@@ -406,7 +406,7 @@ def _opponents_table(shown: Report) -> tuple[Rows, ...]:
         "+DISTINCT#": lambda row: row.get("distinct"),
         "+NAME": _name_cell("opponent"),
     }
-    return (Rows("opponents", columns),)
+    return (Rows("opponents", with_lead(columns, shown.get("opponents", ()), before="GAMES#")),)
 
 
 def _gauntlet_shown(report: Report) -> Report:

@@ -75,6 +75,8 @@ def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
         sys.stdout.reconfigure(encoding="utf-8")  # The locale's encoding may lack the letters of a name.
     if wants_csv():
         rows = [_csv_row(result, labels, players_of(variant)) for result in results]
+        if any(result.get("points_lead") is not None for result in results):
+            rows = [row | {"points_lead": result["points_lead"]} for row, result in zip(rows, results, strict=True)]
         print_csv(list(rows[0]), (row.values() for row in rows))
     elif players_of(variant) > 2:
         raise CommandFailed(ExitCode.USAGE, f"PGN has two players, but {variant} has more; pass -o csv")

@@ -19,6 +19,8 @@ LASTING_SINCE = 10
 """The version since which a check plays several generations, against a typical one."""
 TRENDS_SINCE = 11
 """The version since which the state has the rise after a fall, and the gain of a plateau."""
+OUTCLASSED_SINCE = 12
+"""The version since which it knows that the first model no longer scores."""
 
 
 def strength_of(tables: TrainingTables, key: str) -> Strength | None:

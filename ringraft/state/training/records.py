@@ -244,6 +244,8 @@ class Strength:
     """With a plateau: the last generation before the recent ones."""
     recent_gain_elo: Annotated[int, Since(11)] = 0
     """With a plateau: what the recent generations have gained."""
+    is_first_outclassed: Annotated[bool, Since(12)] = False
+    """The run's first model no longer scores in milestones."""
 
 
 @record

@@ -104,7 +104,7 @@ def _follow(tables: Tables, check: Check) -> Check:
             check, step="", rise_elo=round(match["elo"]["value"] / (newer - older)) if result["passed"] else 0
         )
     record = (match["losses"], match["draws"], match["wins"])
-    fall_elo = round(match["elo"]["low"]) if result["passed"] else 0
+    fall_elo = round(match["elo"]["low"]) if result["passed"] and not decline.is_slight(match) else 0
     return replace(check, step="", fall_elo=fall_elo, record=record)
 
 

@@ -104,7 +104,9 @@ def _read_schedule(tables: Tables, best: ConfigRecord) -> Schedule | None:
     last = None
     if (milestone := milestones.last_of(tables, key)) is not None:
         last = bisect(list(numbers.values()), milestone.generation), milestone.model.hex()
-    return Schedule.of(list(numbers), bests, first, best.model.hex(), last)
+    schedule = Schedule.of(list(numbers), bests, first, best.model.hex(), last)
+    strength = protection.strength_of(tables, key)
+    return replace(schedule, is_first_outclassed=strength is not None and strength.is_first_outclassed)
 
 
 def with_strength(standing: Standing, tables: Tables, loop: LoopRecord) -> Standing:

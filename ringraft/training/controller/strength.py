@@ -12,9 +12,10 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.state.training.boards import game_of_variant
 from ringraft.training import catalog
-from ringraft.training.history.lines import Line
+from ringraft.training.history.lines import Line, run_of
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.results import model_of
+from ringraft.training.ratings.verdict import has_outclassed_first
 
 AGENTS_MAX: Final = 64
 """The most named agents that are listed as distant; as many as a game can have."""
@@ -46,6 +47,8 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     strength = replace(strength, accepted=start)
     if tables.version >= protection.TRENDS_SINCE:
         strength = _with_trends(strength, found, elos)
+    if tables.version >= protection.OUTCLASSED_SINCE:
+        strength = replace(strength, is_first_outclassed=has_outclassed_first(line.ratings, run_of(line)))
     if not found.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]

@@ -18,8 +18,8 @@ from ringraft.training.history.lines import Line
 from ringraft.training.history.recipes import Recipe, deleted_sources, recipe_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
-from ringraft.training.ratings.measured import measured_lead, measured_rounds
-from ringraft.training.ratings.points import is_unsupported, lead_of, mean_view, own_scores
+from ringraft.training.ratings.measured import measured_lead
+from ringraft.training.ratings.points import mean_view, own_scores
 
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
@@ -156,10 +156,9 @@ def _from_own_games(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings
             assert estimate is not None
             words = unplayed(label(leader["name"]), label(rival["name"]), estimate)
             return _with_generations(words, leader, rival)
-        leads.append((lead, measured_rounds(ratings, top.model, rating.model), rival))
-    # A lead that the points do not bear out is in doubt, however large it is.
-    lead, rounds, rival = min(leads, key=lambda each: 0.0 if is_unsupported(each[1]) else each[0].low)
-    words = between(label(leader["name"]), label(rival["name"]), lead, rounds, lead_of(rounds.points))
+        leads.append((lead, rival))
+    lead, rival = min(leads, key=lambda each: each[0].interval.low)
+    words = between(label(leader["name"]), label(rival["name"]), lead)
     return _with_generations(words, leader, rival)
 
 

@@ -1,6 +1,6 @@
 """Compares settings rather than runs. Runs with the same recipe (``recipes``) are a group, and each gives one result.
 
-A result is the rating of the run's best model, when the run was as long as the shortest of its group. Its luck is part
+A result is the rating of the run's best model, when the run was as long as the shortest of all. Its luck is part
 of the scatter between runs, on which the verdict rests (``ratings.scatter``). But ratings add up the steps within each
 run, and one setting may inflate those more than another. So a group is only "rated higher" until games between the two
 groups agree. A game of one player has mean scores instead, which need no such match.
@@ -16,7 +16,7 @@ from itertools import combinations, product
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from ringraft.base.outcomes import elo_text, mean_text
+from ringraft.base.outcomes import elo_text, first_few, mean_text
 from ringraft.base.run_name import SEEDS_MAX, seed_number, without_seed
 from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
 from ringraft.run_key import UNNAMED, RunKey
@@ -25,7 +25,8 @@ from ringraft.training.history.experiments import differing, label
 from ringraft.training.ratings import points, scatter
 from ringraft.training.ratings.answers import interval_view, uneven_text
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Ratings
-from ringraft.training.ratings.measured import measured_lead, measured_rounds
+from ringraft.training.ratings.measured import measured_lead
+from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
 
 NAMES_JOINED: Final = 3
@@ -136,7 +137,11 @@ def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[R
         return [], None
     scale = Scale(entries[0].line.ratings, is_score=entries[0].line.is_solo)
     members = _by_recipe(entries)
-    groups = [_group(name, own, scale, length) for name, own in zip(_names(members), members, strict=True)]
+    named = list(zip(_names(members), members, strict=True))
+    groups = [_group(name, own, scale, length) for name, own in named]
+    lengths = {group.length or 0 for group in groups if len(group.results) >= scatter.RUNS_MIN}
+    if len(lengths) > 1:
+        groups = [_group(name, own, scale, min(lengths)) for name, own in named]
     groups.sort(key=lambda group: -fmean(group.values) if group.results else math.inf)
     for group in groups:
         for entry in group.entries:
@@ -255,7 +260,7 @@ def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scal
     top, *rivals = tested
     closest = min(rivals, key=lambda rival: leads[rival.name].low)
     lead = scale.text(leads[closest.name])
-    runs = f"{len(top.results)} runs against {len(closest.results)}"
+    runs = f"{len(top.results)} runs against {len(closest.results)} after generation {top.length}"
     verdict: GroupVerdict = {"state": "unclear", "answer": "Not clear", "detail": "", "top": top.name, "warning": None}
     if leads[closest.name].low <= 0:
         sentences = [f"With {runs}, the lead of {top.name} over {closest.name}, {lead}, could be luck."]
@@ -273,7 +278,8 @@ def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scal
         if doubt := _doubt_from_matches(top, rival, scale.ratings):
             answer = f"{top.name} is rated higher"
             return {**verdict, "state": "unconfirmed", "answer": answer, "detail": f"{detail} {doubt}"}
-    agreement = "" if scale.is_score else " The games between the groups agree."
+    played = None if scale.is_score else _lead_in_matches(top, closest, scale.ratings)
+    agreement = "" if played is None else f" The games between the groups agree, with a lead of {played.text('-')}."
     return {**verdict, "state": "clear", "answer": f"{top.name} is stronger", "detail": detail + agreement}
 
 
@@ -295,22 +301,24 @@ def _doubt_from_matches(top: Group, rival: Group, ratings: Ratings) -> str | Non
     lead, command = _lead_in_matches(top, rival, ratings), _match_command(top, rival)
     if lead is None:
         return f"Ratings of separate runs can mislead, so confirm it against {rival.name}: {command}"
-    if lead.high < 0:
+    if lead.interval.high < 0:
         return f"But it has clearly lost its games against {rival.name}, so the ratings mislead here."
-    if lead.low <= 0:
+    if lead.interval.low <= 0:
         return f"But its games against {rival.name} show no clear lead; {command} plays more."
-    for own, other in product(top.results, rival.results):
-        if points.is_unsupported(measured_rounds(ratings, own.agent, other.agent)):
-            return f"But it has won the rounds against {rival.name} without a lead in points; {points.LONGER_ROUNDS}."
     return None
 
 
-def _lead_in_matches(group: Group, other: Group, ratings: Ratings) -> Interval | None:
-    """Return the mean lead in Elo over those pairs of the groups' models that have played each other."""
+def _lead_in_matches(group: Group, other: Group, ratings: Ratings) -> Lead | None:
+    """Return the mean lead over those pairs of the groups' models that have played each other."""
     pairs = dict.fromkeys((own.agent, rival.agent) for own, rival in product(group.results, other.results))
     leads = [lead for pair in pairs if pair[0] != pair[1] and (lead := measured_lead(ratings, *pair))]
     if not leads:
         return None
+    in_points = [lead.points for lead in leads if lead.points]
+    return Lead(_mean_lead([lead.elo for lead in leads]), _mean_lead(in_points) if in_points else None)
+
+
+def _mean_lead(leads: Sequence[Interval]) -> Interval:
     value = fmean(lead.value for lead in leads)
     below = math.hypot(*(lead.value - lead.low for lead in leads)) / len(leads)
     above = math.hypot(*(lead.high - lead.value for lead in leads)) / len(leads)
@@ -322,17 +330,12 @@ def _match_command(group: Group, other: Group) -> str:
 
 
 def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
-    """Return what limits the verdict: unequal lengths, runs that do not count, and matches that may differ."""
+    """Return what limits the verdict: a short run, runs that do not count, and matches that may differ."""
     sentences = []
-    if len({group.length for group in tested}) > 1:
-        lengths = ", ".join(f"{group.name} after generation {group.length}" for group in tested)
-        shortest = min(group.length or 0 for group in tested)
-        sentences.append(f"This compares {lengths}; for equal lengths, give `elo compare` --generation {shortest}.")
-    for group in tested:
-        last = min((result.entry.row for result in group.results), key=lambda row: row["generations"])
-        longest = max(result.entry.row["generations"] for result in group.results)
-        if last["generations"] == group.length and longest > last["generations"]:
-            sentences.append(f"{group.name} counts up to generation {group.length}, the last of {label(last['name'])}.")
+    rows = [result.entry.row for group in tested for result in group.results]
+    short = [label(row["name"]) for row in rows if row["generations"] == tested[0].length]
+    if 0 < len(short) < len(rows):
+        sentences.append(f"All runs count up to generation {tested[0].length}, the last of {first_few(short)}.")
     if alike := [group.name for group in tested if len({result.agent for result in group.results}) == 1]:
         sentences.append(
             f"All seeds of {' and of '.join(alike)} have the same model file. "

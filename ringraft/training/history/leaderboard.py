@@ -54,6 +54,7 @@ def rating_view(rank: int, rating: Rating, seen: Mapping[str, int]) -> ratings.R
 def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFilter) -> ratings.RatedResult:
     """The caller fills in ``names``."""
     wins, draws, losses = result.pair or result.counts or (None, None, None)
+    lead = result.point_sums.lead
     return {
         "key": result.key,
         "config": result.config,
@@ -66,6 +67,7 @@ def result_view(result: GameResult, aside: Mapping[str, int], excluded: ResultFi
         "draws": draws,
         "losses": losses,
         "points": None if result.points is None else list(result.points),
+        "points_lead": lead.total / lead.count if lead.count else None,
         "is_rated": result.is_rated,
         "is_gate": result.is_gate,
         "distinct": result.distinct,

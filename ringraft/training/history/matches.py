@@ -11,8 +11,9 @@ from ringraft.responses.ratings import Match
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.history.experiments import label
-from ringraft.training.ratings.answers import between
-from ringraft.training.ratings.statistics import Interval, Tally
+from ringraft.training.ratings.answers import between, interval_view
+from ringraft.training.ratings.score import Lead
+from ringraft.training.ratings.statistics import Interval
 
 
 async def finished_match(archive: Archive, name: str) -> Match | None:
@@ -45,7 +46,7 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
     """``first`` is the match's first step, and ``report`` its gauntlet's progress."""
     sides = [first["config"]["sides"][side] for side in ("first", "second")]
     names, counts = [side["name"] for side in sides], dict.fromkeys(("games", "wins", "draws", "losses"), 0)
-    elo, verdict = None, None
+    elo, verdict, points_lead = None, None, None
     match report.get("opponents"):
         case [
             {
@@ -55,13 +56,12 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
         ]:
             counts, elo = {name: one.get(name, 0) for name in counts}, one["elo"] if games else None
             if games and report["state"] == "done":
-                lead = Interval(*(one["elo"][at] for at in ("value", "low", "high")))
+                lead = Lead(Interval(*(one["elo"][at] for at in ("value", "low", "high"))), _points_lead(one))
                 labels = [label(name) for name in names]
                 if names[0] == names[1]:
                     labels = [f"generation {side['generation']}" for side in sides]
-                rounds = Tally(counts["wins"], counts["draws"], counts["losses"])
-                verdict = between(labels[0], labels[1], lead, rounds, _points_lead(one))
-    return {
+                verdict, points_lead = between(labels[0], labels[1], lead), interval_view(lead.points)
+    shown: Match = {
         "id": first["work_id"],
         "state": report["state"],
         "created_at": first["created_at"],
@@ -77,6 +77,7 @@ def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
         "verdict": verdict,
         "why": report.get("why") or report.get("warning") or report.get("first_error"),
     }
+    return shown if points_lead is None else {**shown, "points_lead": points_lead}
 
 
 def _points_lead(opponent: Mapping[str, Any]) -> Interval | None:

@@ -12,12 +12,13 @@ from itertools import count
 from typing import Final
 
 from ringraft.base.run_name import players_of
+from ringraft.games.points import NO_POINTS
 from ringraft.responses.matrix import Cell, Matrix, Side
 from ringraft.state.training.match_counts import sum_shared
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.elo import Pairing
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.statistics import Tally, between_two, wilson
+from ringraft.training.ratings.statistics import Tally, between_two, score_interval
 
 AGENTS_MAX: Final = 4
 """The named agents that get a column, and likewise the other runs: those with the most games against the rows."""
@@ -105,6 +106,7 @@ def _sum_of(tallies: Collection[Tally]) -> Tally:
         sum(tally.equal_pairs for tally in tallies),
         sum_shared([tally.shared for tally in tallies if tally.shared]),
         sum(tally.void for tally in tallies),
+        sum((tally.points for tally in tallies), NO_POINTS),
     )
 
 
@@ -135,7 +137,7 @@ def _cell_view(row: int, column: int, tallies: Tallies) -> Cell:
     total = _sum_of(sums.values())
     score = low = high = 0.0
     for players, tally in sums.items():
-        interval, share = wilson(tally, players=players), tally.games / total.games
+        interval, share = score_interval(tally, players), tally.games / total.games
         score += share * between_two(interval.value, players)
         low += share * between_two(interval.low, players)
         high += share * between_two(interval.high, players)

@@ -6,12 +6,13 @@ from typing import Final
 
 from ringraft.responses.ratings import MilestoneScore
 from ringraft.training.history.lines import Line, agents_of, run_of
+from ringraft.training.ratings.points import match_view
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.statistics import between_two
+from ringraft.training.ratings.statistics import between_two, score_interval
 from ringraft.training.ratings.verdict import milestones_of
 
-MILESTONES_MAX: Final = 100
-"""The newest that are shown. Each loop's end adds one, so a run of many short loops has many."""
+MODELS_MAX: Final = 200
+"""The newest whose games are shown. Each loop's end adds a milestone, so a run of many short loops has many."""
 SCORE_DIGITS: Final = 4
 
 
@@ -19,12 +20,12 @@ def milestone_scores(line: Line) -> list[MilestoneScore]:
     """Return a row for each milestone and opponent: oldest first, and the run's own models before the fixed agents."""
     numbers = {agent: line.generations[model] for model, agent in agents_of(line).items()}
     rows: list[MilestoneScore] = []
-    for model, scores in list(milestones_of(line.ratings, run_of(line)).items())[-MILESTONES_MAX:]:
+    for model, scores in list(milestones_of(line.ratings, run_of(line)).items())[-MODELS_MAX:]:
         earlier = sorted(numbers.keys() & scores.keys(), key=numbers.__getitem__)
         fixed = sorted(opponent for opponent in scores if model_of(opponent)[0] is None)
         for opponent in (*earlier, *fixed):
             score = scores[opponent]
-            tally, points, elo = score.tally, score.points, score.elo
+            tally, points, elo = score.tally, score_interval(score.tally, score.players), score.elo
             if not tally.games:
                 continue
             value, low, high = (
@@ -44,4 +45,6 @@ def milestone_scores(line: Line) -> list[MilestoneScore]:
                     "elo": {"value": elo.value, "low": elo.low, "high": elo.high},
                 }
             )
+            if means := match_view(tally):
+                rows[-1]["points"] = means
     return rows

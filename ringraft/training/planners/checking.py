@@ -158,7 +158,7 @@ class Ledger:
         return Extra(opponents, games, avoided)
 
     def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> Extra | None:
-        """Lengthen a match of a fixed size while its void games could tip it, or its points do not support it."""
+        """Lengthen a match of a fixed size while its void games could tip it."""
         gate = self._judge.gate
         tipping = [opponent for opponent, one in found.items() if gate.decide(one.tally) is Decision.UNDECIDED]
         games = min(games_max, EXTRA_FACTOR * gate.games - self.extra_games)

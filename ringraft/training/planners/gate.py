@@ -7,10 +7,10 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.training.planners.checking import Extra, Ledger
-from ringraft.training.planners.judging import Gate, Item, Judge
+from ringraft.training.planners.judging import Gate, Item, Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.ratings import points
 from ringraft.training.ratings.agreement import Checked
+from ringraft.training.ratings.score import Score
 from ringraft.training.ratings.statistics import Decision
 
 EXHAUSTED_WEIGHT: Final = 0.2
@@ -65,9 +65,22 @@ def void_advice(played: Collection[FinishedItem]) -> str:
 
 
 def warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
-    """Explain a gate that has ended, if its points disagree with its rounds or void games left it undecided."""
-    disagreements = (points.warning(match.tally) for match in matches.values() if not gate.is_open)
-    return next(filter(None, disagreements), None) or _void_warning(gate, matches)
+    """Explain a gate that has ended, if void games left it undecided or it was too small to tell."""
+    return _void_warning(gate, matches) or _size_warning(gate, matches)
+
+
+def _size_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
+    """The luck of a round differs too much between games for points for any default size to suit them all."""
+    if not isinstance(gate.test, MinScore):
+        return None
+    for match in matches.values():
+        score = Score(match.tally)
+        if match.tally.has_points and gate.decide(match.tally) is Decision.NOT_BETTER and not score.side():
+            return (
+                f"the gate was too small to tell: it rejected a lead of {score.lead.text()} in {match.tally.games} "
+                "rounds; raise judge_games, or match.deals_per_round in game.yaml"
+            )
+    return None
 
 
 def _void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:

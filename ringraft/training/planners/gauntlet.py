@@ -47,7 +47,7 @@ from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rota
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ERROR_CHARS_MAX, TALLY, ConfigPart, Finished, Step, check_step
 from ringraft.training.ratings import agreement, points
-from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, wilson
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, score_interval
 from ringraft.training.seeds import derived_seed
 
 OPPONENTS_MAX: Final = 16
@@ -398,12 +398,12 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
                 "opponent": opponent,
                 **tally.as_fields(),
                 "distinct": round(tally.distinct) if tally.pairs else None,
-                "score": wilson(tally, players=gauntlet.game.players).rounded(SHOWN_DIGITS),
+                "score": score_interval(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
                 "elo": elo(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
                 "decision": str(gauntlet.judge.gate.decide(tally)),
-                "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.
+                "llr": round(gauntlet.test.ratio(tally.by_points), SHOWN_DIGITS) + 0.0,  # This turns -0.0 into 0.0.
                 "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
-                **({"points": means} if (means := points.match_view(tally.points)) else {}),
+                **({"points": means} if (means := points.match_view(tally)) else {}),
             }
             for opponent, tally in tallies.items()
         ],

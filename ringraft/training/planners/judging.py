@@ -23,7 +23,6 @@ from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
-from ringraft.training.ratings import points
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.seeds import derived_seed
 
@@ -98,13 +97,9 @@ class Gate:
         return self.test is None
 
     def decide(self, tally: Tally) -> Decision:
-        """In a game for points, rounds alone pass no candidate."""
         if self.test is None:
             return Decision.BETTER if tally.games else Decision.UNDECIDED
-        decision = self.test.decide(tally)
-        if decision is Decision.BETTER and points.is_unsupported(tally):
-            return Decision.NOT_BETTER if points.is_clearly_behind(tally) else Decision.UNDECIDED
-        return decision
+        return self.test.decide(tally.by_points)
 
 
 @dataclass(slots=True)
@@ -227,14 +222,12 @@ class Judge:
         at_least = budget.least_milestone(self.standing.round_games, final_games)
         total = milestones.count_games(generation_size, schedule.generations, at_least)
         total = min(total, milestones.ITEMS_MAX * self.games_per_item)
-        shares = schedule.share_games(total, self._agents, is_new_best=best != self.standing.best)
+        shares = schedule.share_games(best, total, self._agents, seats, is_new_best=best != self.standing.best)
         items = []
-        for place, (opponent, games) in enumerate(shares.items()):
+        for place, (pair, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-            items += self.match(
-                part, (best, opponent), range(seats * math.ceil(games / seats)), own_seed, Purpose.MILESTONE
-            )
+            items += self.match(part, pair, range(games), own_seed, Purpose.MILESTONE)
         return [item | {ORIGIN_FIELD: (None, Purpose.MILESTONE)} for item in items]
 
     def control_match(

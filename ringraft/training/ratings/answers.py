@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, elo_text, even_note, record_text
+from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, even_note, record_text
 from ringraft.responses import ratings
-from ringraft.training.ratings.points import LONGER_ROUNDS, lacks_lead, lead_text
-from ringraft.training.ratings.statistics import Interval, Tally
-from ringraft.training.ratings.verdict import Played, Run, State, Verdict
+from ringraft.training.ratings import points
+from ringraft.training.ratings.score import Lead, pooled
+from ringraft.training.ratings.statistics import Interval
+from ringraft.training.ratings.verdict import Played, Run, State, Verdict, is_outclassed
 
 ANSWERS: Final = {
     State.TOO_EARLY: "Too early",
@@ -20,8 +20,7 @@ ANSWERS: Final = {
     State.PLATEAU: "Not lately",
     State.LOSING: "No",
 }
-SETTLING_GAMES: Final = 1000
-"""A match of so many games measures a small lead to about 22 Elo."""
+SENTENCES_MAX: Final = 2
 REJECTIONS_MIN: Final = 3
 """A run that is still training gets advice on its gate once so many models have failed to replace its first."""
 
@@ -42,46 +41,41 @@ def view(
     """``generations`` has the number of each model's agent, and ``key`` names the run.
 
     ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
-    ``targets`` are the sentences on an exploiter's scores, which follow the answer.
+    ``targets`` are the sentences on an exploiter's scores, which come last.
     """
     gain, recent = found.gain, found.recent
-    opening = [alarm] if alarm else []
     if found.model is None:
         sentences = ["A rating needs a finished match." if generations else "No training has finished."]
     elif found.uneven_score is not None:
         seats = "A match must give the candidate one seat, each in turn, and the opponent all others."
         sentences = [uneven_text(found.uneven_score), seats]
     elif gain is None and not found.unplayed:
-        rejections = _rejections(found, run, in_gate) or ["No newer model is rated yet."]
-        sentences = [f"Generation {generations[found.model]} is the best.", *rejections]
-        if found.state is State.TOO_EARLY and found.newer > in_gate:
-            has_stopped = not (run.is_training or in_gate)
-            if has_stopped and not alarm:
-                opening = [f"{NO_GAIN_SHOWN}, and the run is not training."]
-            rejected = found.newer - in_gate
-            if (has_stopped or rejected >= REJECTIONS_MIN) and found.clearly_worse < rejected / 2:
-                sentences.append("A short gate can miss a small gain, so train on with a larger `judge_games`.")
+        sentences = _while_first_is_best(found, generations[found.model], run, in_gate, has_alarm=bool(alarm))
     else:
-        sentences = _scores(found, generations, has_alarm=bool(alarm))
-        if found.state is State.UNCLEAR and found.beats_first and not alarm:
-            headline, next_step = _ahead_of_first(found, generations, key)
-            opening = [headline]
-            sentences.append(next_step)
-        elif found.state is State.UNCLEAR and not (alarm or found.lacks_points):
-            opening = _why_unclear(found, generations, key)
-        sentences += _missing_games(found, generations, run, key)
-        sentences += _rejections(found, run, in_gate)
+        evidence = [] if gain is None else [_evidence(found, generations, has_alarm=bool(alarm))]
+        notes = _missing_games(found, generations, run, key) + _rejections(found, run, in_gate) + _overstated(found)
+        sentences = evidence + notes
+    if alarm:
+        sentences = [alarm, *sentences]
     answer: ratings.Verdict = {
         "state": found.state.value,
         "answer": ANSWERS[found.state],
-        "detail": " ".join([*opening, *targets, *sentences]),
+        "detail": " ".join([*sentences[:SENTENCES_MAX], *targets]),
         "generation": generations.get(found.model or ""),
         "gain": interval_view(gain.score.elo) if gain else None,
         "first_generation": generations[gain.opponent] if gain else None,
-        "recent_gain": interval_view(recent.score.elo) if recent else None,
-        "since_generation": generations[recent.opponent] if recent else None,
+        "recent_gain": interval_view(recent.elo) if recent else None,
+        "since_generation": generations[found.step[0].opponent] if recent else None,
         "newer_models": found.newer,
     }
+    if gain is not None:
+        model, opponent, score = _headline(found)
+        answer["lead"] = {
+            **points.view(score.lead.interval),
+            "unit": "points" if score.tally.has_points else "elo",
+            "generation": generations[model],
+            "since_generation": generations[opponent],
+        }
     if found.uneven_score is not None:
         answer["uneven_score"] = round(found.uneven_score, 4)
     return answer
@@ -91,61 +85,71 @@ def uneven_text(score: float) -> str:
     return f"No rating holds: models score {score:.2f} against themselves, where 0.5 is even."
 
 
-def _scores(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) -> list[str]:
-    """The headline has the Elo against the first model, unless an alarm takes its place."""
-    gain, recent = found.gain, found.recent
-    if found.model is None or gain is None:
+def _while_first_is_best(found: Verdict, first: int, run: Run, in_gate: int, *, has_alarm: bool) -> list[str]:
+    rejected, has_stopped = found.newer - in_gate, not (run.is_training or in_gate)
+    is_early = found.state is State.TOO_EARLY and rejected > 0
+    opening = f"Generation {first} is the best."
+    if is_early and has_stopped and not has_alarm:
+        opening = f"{NO_GAIN_SHOWN}: generation {first} is the best, and the run is not training."
+    news, *_ = *_rejections(found, run, in_gate), "No newer model is rated yet."
+    if is_early and (has_stopped or rejected >= REJECTIONS_MIN) and found.clearly_worse < rejected / 2:
+        news = f"{news[:-1]}; a short gate can miss a small gain, so train on with a larger `judge_games`."
+    return [opening, news]
+
+
+def _headline(found: Verdict) -> Played:
+    """Return the games whose lead stands beside the answer: the step if it was lost or the gain has hit its ceiling."""
+    assert found.gain
+    if found.overruling is not None:
+        return found.overruling
+    if (recent := found.recent) is not None:
+        is_capped = is_outclassed(found.gain.score) and not recent.elo.is_lower_bound
+        if is_capped or recent.side() < 0 or found.gain.model != found.model:
+            return found.step[0]._replace(score=recent)
+    return found.gain
+
+
+def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) -> str:
+    """Return one sentence on the games that the verdict rests on."""
+    assert found.gain
+    gain, recent, headline = found.gain, found.recent, _headline(found)
+    if found.overruling is not None:
+        measured = generations[found.model or ""]
+        return f"The milestone of generation {measured} is outdated, because {_games([headline], generations)}."
+    if found.state is State.UNCLEAR and found.beats_first and not has_alarm and recent and recent.side() >= 0:
+        ahead = f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, by {gain.score.lead.text()}"
+        since = generations[found.step[0].opponent]
+        if is_outclassed(gain.score):
+            ahead = f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, which no longer scores"
+        step = f"{recent.lead.text()} from generation {since} to {generations[found.model or '']}"
+        return f"{ahead}, but the recent step, {step}, does not confirm that the run still gains."
+    clauses = []
+    for pairs in dict.fromkeys(filter(None, ((gain,), tuple(found.step)))):
+        if pairs[0].model == found.model:
+            is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
+            lead = "" if is_beside_answer else f", for {pooled([pair.score for pair in pairs]).lead.text()}"
+            clauses.append(_games(pairs, generations) + lead)
+    doubt = ""
+    if found.state is State.UNCLEAR and headline.score.side():
+        doubt = "; single models scatter, so that does not settle where the run is going"
+    return f"{'; '.join(clauses).replace('g', 'G', 1)}{even_note(gain.score.players)}{doubt}."
+
+
+def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
+    def named(models: Iterable[str]) -> str:
+        *others, last = sorted(generations[model] for model in models)
+        return f"generations {others[0]} to {last}" if others else f"generation {last}"
+
+    tally = pooled([pair.score for pair in pairs]).tally
+    void = f" ({tally.void} void)" if tally.void else ""
+    own, opponents = named(pair.model for pair in pairs), named(pair.opponent for pair in pairs)
+    return f"{own} {record_text(tally.as_fields())}{void} against {opponents}"
+
+
+def _overstated(found: Verdict) -> list[str]:
+    if found.estimate is None:
         return []
-    elo = f": {_elo(gain.score.elo)}" if has_alarm else ""
-    subject = f"generation {generations[found.model]}"
-    note = even_note(gain.score.players)
-    sentences = [f"Against generation {generations[gain.opponent]}, {subject} {_record(gain)}{note}{elo}."]
-    if recent is not None and recent.opponent != gain.opponent:
-        sentences.append(
-            f"Against generation {generations[recent.opponent]}, it {_record(recent)}: {_elo(recent.score.elo)}."
-        )
-    is_explained_first = has_alarm or (found.state is State.UNCLEAR and not found.beats_first)
-    if found.is_within_luck and not is_explained_first:
-        sentences.append("With repeated looks, that could still be luck.")
-    if found.lacks_points:
-        sentences.append(f"It has won most rounds without a clear lead in points; {LONGER_ROUNDS}.")
-    if found.estimate is not None:
-        sentences.append(f"The ratings estimate {round(found.estimate.value):+d} Elo, which is clearly too high.")
-    return sentences
-
-
-def _why_unclear(found: Verdict, generations: Mapping[str, int], key: str) -> list[str]:
-    """Return why the games against the first model decide nothing although their interval excludes 0, if it does."""
-    assert found.model and found.gain
-    score = found.gain.score
-    if score.elo.low <= 0 <= score.elo.high:
-        return []
-    own, first = generations[found.model], generations[found.gain.opponent]
-    void = f", and the {score.tally.void} without a result could have gone either way" if score.tally.void else ""
-    command = f"ringraft elo match {key}@{own} {key}@{first} --wait"
-    return [
-        f"The interval excludes 0, but holds for one look only. Every milestone is another look, so the verdict "
-        f"needs more than these {score.tally.games} games to rule out luck{void}.",
-        f"`{command}` plays more and gives its own answer.",
-    ]
-
-
-def _ahead_of_first(found: Verdict, generations: Mapping[str, int], key: str) -> tuple[str, str]:
-    """Return the answer for a clear gain that may have ended, and a sentence on what would settle that."""
-    assert found.model and found.gain and found.recent
-    own, first, earlier = (generations[model] for model in (found.model, found.gain.opponent, found.recent.opponent))
-    ahead = f"{AHEAD_OF_FIRST} {first}, by {_elo(found.gain.score.elo)} at generation {own}"
-    step = found.recent.score.elo
-    newer_milestone = "The milestone of a newer best model would settle whether the run still gains."
-    if step.high < 0:
-        return f"{ahead}, but it lost to generation {earlier}.", newer_milestone
-    if step.low > 0 and not found.is_within_luck:
-        return f"{ahead}, but no gain since then is confirmed.", newer_milestone
-    command = f"ringraft elo match {key}@{own} {key}@{earlier} --games {SETTLING_GAMES} --wait"
-    return (
-        f"{ahead}, but the recent gain, since generation {earlier}, is not confirmed.",
-        f"More games would settle that step: `{command}` plays them and gives its own answer.",
-    )
+    return [f"The ratings estimate a gain of {round(found.estimate.value):+d} Elo, which is clearly too high."]
 
 
 def _missing_games(found: Verdict, generations: Mapping[str, int], run: Run, key: str) -> list[str]:
@@ -176,26 +180,13 @@ def _rejections(found: Verdict, run: Run, in_gate: int) -> list[str]:
     return sentences
 
 
-def between(
-    first: str, second: str, lead: Interval, rounds: Tally, points_lead: Interval | None
-) -> ratings.MatchVerdict:
-    """The verdict on two models. ``lead`` is the Elo of the first over the second, in their own games.
-
-    In a game for points, ``rounds`` are those games and ``points_lead`` is the first model's lead in them.
-    """
-    if lead.low + lead.high < 0:
+def between(first: str, second: str, lead: Lead) -> ratings.MatchVerdict:
+    """The verdict on two models. ``lead`` is that of the first over the second, in their own games."""
+    if lead.interval.value < 0:
         first, second, lead = second, first, lead.negated
-        rounds, points_lead = rounds.turned, points_lead and points_lead.negated
-    elo = elo_text(asdict(lead), sign="-")
-    if lead.low > 0 and points_lead is not None and lacks_lead(rounds, points_lead):
-        detail = (
-            f"The rounds and the points disagree: {first} won {rounds.wins} rounds against {second} and lost "
-            f"{rounds.losses}, but {lead_text(points_lead)}; {LONGER_ROUNDS}."
-        )
-        return {"state": "unclear", "answer": "Not clear", "detail": detail}
-    if lead.low > 0:
-        return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {elo}."}
-    detail = f"The lead of {first} over {second}, {elo}, could be luck. More games narrow the interval."
+    if lead.interval.low > 0:
+        return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {lead.text('-')}."}
+    detail = f"The lead of {first} over {second}, {lead.text('-')}, could be luck. More games narrow the interval."
     return {"state": "unclear", "answer": "Not clear", "detail": detail}
 
 
@@ -208,13 +199,3 @@ def unplayed(first: str, second: str, estimate: Interval) -> ratings.MatchVerdic
         "but the two models have not played each other."
     )
     return {"state": "unclear", "answer": ANSWERS[State.UNCONFIRMED], "detail": detail}
-
-
-def _record(played: Played) -> str:
-    tally = played.score.tally
-    record = record_text({"wins": tally.wins, "draws": tally.draws, "losses": tally.losses})
-    return f"{record}, with {tally.void} void" if tally.void else record
-
-
-def _elo(elo: Interval) -> str:
-    return elo_text(asdict(elo))

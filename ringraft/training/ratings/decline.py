@@ -8,10 +8,10 @@ of a fall, because each rests on few games. A match of fresh games, the *check*,
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean, linear_regression, median_low
-from typing import Final
+from typing import Any, Final
 
 from ringraft.training.ratings.elo import Ratings
 
@@ -31,6 +31,8 @@ CHECK: Final = {
     "num_games": 480,
 }
 """The gauntlet that a typical model of the peak passes if the newest have fallen. One round decides the clear cases."""
+FALL_POINTS_SHARE: Final = 0.1
+"""In a game for points, a fall also loses this share of them. Without luck, any small loss is hundreds of Elo."""
 FLAT_ELO: Final = 50.0
 """A run has a plateau if its newest third is clearly less than this above the third before."""
 FLAT_ERRORS: Final = 2.58
@@ -94,6 +96,14 @@ def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
         return 0.0
     slope = linear_regression(range(len(fallen)), fallen).slope
     return slope if slope >= RISE_ELO else 0.0
+
+
+def is_slight(match: Mapping[str, Any]) -> bool:
+    """Return whether a match's report has points, and its sides are too close in them for a fall."""
+    if not (points := match.get("points")):
+        return False
+    size = max(abs(points[side]["value"]) for side in ("candidate", "opponent"))
+    return bool(abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size)
 
 
 def peak_elo(elos: Sequence[float]) -> float:

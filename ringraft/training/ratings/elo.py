@@ -70,7 +70,6 @@ class Ratings:
         milestones: Mapping[str, Mapping[str, Tally]] | None = None,
         players: int = 2,
         points: Mapping[tuple[str, ...], PointSums] | None = None,
-        gate_points: Mapping[tuple[str, ...], PointSums] | None = None,
     ) -> None:
         """``variance`` returns that of the difference of two agents that rating games link.
 
@@ -89,7 +88,6 @@ class Ratings:
         self.players = players
         self.points = points or {}
         """In a game for points: those of the rating games, by candidate and opponent."""
-        self.gate_points = gate_points or {}
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 

@@ -88,7 +88,7 @@ def rate_sums(
         return scale.variance_between(scale.place[one], scale.place[other])
 
     milestones = {candidate: dict(tallies) for candidate, tallies in sums.milestones.items()}
-    played = sums.copy_pairings(), milestones, sums.players, dict(sums.points), dict(sums.gate_points)
+    played = sums.copy_pairings(), milestones, sums.players, dict(sums.points)
     return Ratings(rows, are_linked, variance, first_seen, void_elo, uneven_score, *played)
 
 

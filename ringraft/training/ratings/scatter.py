@@ -5,6 +5,7 @@ Welch's test does not assume that two settings scatter equally. ``bench.groups``
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Sequence
 from statistics import fmean, variance
@@ -44,6 +45,7 @@ def _around(value: float, error: float) -> Interval:
     return Interval(value, value - error, value + error)
 
 
+@functools.lru_cache(maxsize=1024)
 def student_quantile(freedom: float, chance: float) -> float:
     """Return the t that Student's distribution exceeds in either direction with this chance, which is below 0.3.
 

@@ -126,6 +126,27 @@ class Tally:
         return replace(self, wins=self.losses, losses=self.wins, points=self.points.turned)
 
     @property
+    def has_points(self) -> bool:
+        """Whether the points of all its rounds are known. Imported results have none."""
+        return 0 < self.games == self.points.rounds
+
+    @property
+    def without_points(self) -> Tally:
+        return replace(self, points=NO_POINTS)
+
+    @property
+    def by_points(self) -> Tally:
+        """The wins and losses that are as much evidence as the lead in points. Elo and gates count these.
+
+        Their lead is the same multiple of a round's root mean square. So rounds of equal size count as they are.
+        """
+        if not self.has_points or not self.points.lead.squares > 0:
+            return self
+        decisive, lead = self.wins + self.losses, self.points.lead
+        wins = min(max(round((decisive + lead.total * math.sqrt(decisive / lead.squares)) / 2), 0), decisive)
+        return replace(self, wins=wins, losses=decisive - wins, points=NO_POINTS)
+
+    @property
     def at_worst(self) -> Tally:
         """The tally if every void game was lost."""
         return replace(self, losses=self.losses + self.void, void=0) if self.void else self
@@ -204,6 +225,13 @@ def wilson(tally: Tally, z: float = Z_95, players: int = 2) -> Interval:
     return Interval(score, max(0.0, min(score, middle - half)), min(1.0, max(score, middle + half)))
 
 
+def score_interval(tally: Tally, players: int = 2, z: float = Z_95) -> Interval:
+    """Return the score with its Wilson interval, which draws narrow. In a game for points it follows the points."""
+    tally = tally.by_points
+    dispersion = max(each.dispersion(players) for each in (tally.at_worst, tally.at_best))
+    return wilson(tally, z * math.sqrt(dispersion), players)
+
+
 def is_uneven(against_itself: Tally, players: int) -> bool:
     """Return whether agents that played against themselves clearly did not score evenly.
 
@@ -234,8 +262,8 @@ def expected_score(difference: float, players: int = 2) -> float:
 
 
 def elo(tally: Tally, players: int = 2) -> Interval:
-    """Return the Elo difference with its confidence interval: Wilson's interval on the Elo scale."""
-    found = wilson(tally, players=players)
+    """Return the Elo difference with its confidence interval: ``score_interval`` on the Elo scale."""
+    found = score_interval(tally, players)
     return Interval(*(elo_of(score, players) for score in (found.value, found.low, found.high)))
 
 

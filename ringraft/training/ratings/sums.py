@@ -9,6 +9,7 @@ from __future__ import annotations
 from array import array
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import replace
 from itertools import combinations
 from typing import Final, NamedTuple
 
@@ -52,10 +53,11 @@ class Summed(NamedTuple):
         return cls(result.config, result.agents, result.is_gate, result.at_wall_ms, 1, *played, *details)
 
     def tally(self, counts: tuple[int, int, int]) -> Tally:
-        """Return the sum of these results, given their counts from the side of either agent."""
+        """Return the sum of these results, given their counts from the side of the first agent."""
         each = Tally.of(sum(counts) // self.results, 0, 0, self.distinct)
         shared = tuple(self.results * count for count in self.shared)
-        return Tally(*counts, self.results * each.pairs, self.results * each.equal_pairs, shared, self.void)
+        repeats = self.results * each.pairs, self.results * each.equal_pairs
+        return Tally(*counts, *repeats, shared, self.void, self.point_sums)
 
 
 class Contest(NamedTuple):
@@ -89,6 +91,8 @@ class ResultSums:
         self._contests = array("d")
         self._shared: dict[int, Shared] = {}
         """By row, for the matches that have such draws."""
+        self._points: dict[int, PointSums] = {}
+        """By row, in a game for points."""
         self._void: Counter[tuple[tuple[str, ...], bool]] = Counter()
         """By the agents and the purpose. Agents whose games were all void have no number."""
         self._places: dict[tuple[str, ...], list[float]] = {}
@@ -100,7 +104,6 @@ class ResultSums:
         """The games of milestones, by candidate and opponent. They are in the contests too."""
         self.points: dict[tuple[str, ...], PointSums] = {}
         """In a game for points: those of the rating games, by candidate and opponent."""
-        self.gate_points: dict[tuple[str, ...], PointSums] = {}
         self.add(results)
 
     def add(self, results: Iterable[GameResult]) -> None:
@@ -118,9 +121,8 @@ class ResultSums:
                 candidate, opponent = one.agents
                 tallies = self.milestones.setdefault(candidate, {})
                 tallies[opponent] = tallies.get(opponent, Tally()) + one.tally(one.counts)
-            if one.point_sums.rounds:
-                by_pair = self.gate_points if one.is_gate else self.points
-                by_pair[one.agents] = one.point_sums + by_pair.get(one.agents, NO_POINTS)
+            if one.point_sums.rounds and not one.is_gate:
+                self.points[one.agents] = one.point_sums + self.points.get(one.agents, NO_POINTS)
             if one.void:
                 self._void[self._sides(one.agents), one.is_gate] += one.void
             if one.counts is not None and not any(one.counts):
@@ -137,6 +139,8 @@ class ResultSums:
         for row in changed:
             wins, draws, losses, pairs, equal_pairs = self._tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
             tally = Tally(int(wins), int(draws), int(losses), int(pairs), equal_pairs, self._shared.get(row, ()))
+            if row in self._points:
+                tally = replace(tally, points=self._points[row]).by_points
             self._contests[CONTEST_CELLS * row : CONTEST_CELLS * (row + 1)] = array("d", self._contest(tally))
 
     @property
@@ -163,17 +167,19 @@ class ResultSums:
         for outcome, count in enumerate(counts):
             self._counts[3 * first + outcome] += count
             self._counts[3 * second + 2 - outcome] += count
+        tally = one.tally(counts)
         if self._sides(one.agents) != one.agents:
-            first, second, counts = second, first, counts[::-1]
+            first, second, tally = second, first, tally.turned
         row = self._matches.setdefault(2 * (first * AGENTS_MAX + second) + one.is_gate, len(self._matches))
         if TALLY_CELLS * row == len(self._tallies):
             self._tallies.extend([0] * TALLY_CELLS)
             self._contests.extend([0] * CONTEST_CELLS)
-        tally = one.tally(counts)
-        for cell, value in enumerate((*counts, tally.pairs, tally.equal_pairs)):
+        for cell, value in enumerate((tally.wins, tally.draws, tally.losses, tally.pairs, tally.equal_pairs)):
             self._tallies[TALLY_CELLS * row + cell] += value
         if tally.shared:
             self._shared[row] = sum_shared((self._shared.get(row, ()), tally.shared))
+        if tally.points.rounds:
+            self._points[row] = tally.points + self._points.get(row, NO_POINTS)
         return row
 
     def _add_ranking(self, by_number: dict[int, float], times: int) -> None:
@@ -223,6 +229,7 @@ class ResultSums:
         """Return a function that lists the head-to-head results so far. It may run while more results are added."""
         names, keys, tallies = self._names[:], array("q", self._matches), self._tallies[:]
         shared, void, ranked, players = dict(self._shared), self._void.copy(), dict(self._ranked), self.players
+        points = dict(self._points)
 
         def pairings(among: Container[str] | None = None) -> Iterator[Pairing]:
             for row, key in enumerate(keys):
@@ -232,7 +239,8 @@ class ResultSums:
                     continue
                 *counts, equal_pairs = tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
                 wins, draws, losses, pairs = map(int, counts)
-                tally = Tally(wins, draws, losses, pairs, equal_pairs, shared.get(row, ()), void[sides, bool(key % 2)])
+                details = shared.get(row, ()), void[sides, bool(key % 2)], points.get(row, NO_POINTS)
+                tally = Tally(wins, draws, losses, pairs, equal_pairs, *details)
                 yield Pairing(*sides, tally, players, is_gate=bool(key % 2))
             for (agent, opponent), tally in ranked.items():
                 if among is None or (agent in among and opponent in among):

@@ -1,7 +1,8 @@
 """Answers "Is my model getting stronger?" from the games of a run's newest milestone (``state.training.milestones``).
 
-A run that has none is judged by the rating games that its best model has played against the same two opponents. The
-ratings supply no figure. They only tell of a plateau.
+Its *step* decides: the games of a few of the newest best models against as many from a third of the run ago. Its *gain*
+is the best model's score against the first. A run that has no milestone is judged by the rating games that its best
+model has played against the same opponents. The ratings supply no figure. They only tell of a plateau.
 """
 
 from __future__ import annotations
@@ -9,19 +10,21 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from itertools import product
 from typing import Final, NamedTuple
 
-from ringraft.training.ratings import decline, points
+from ringraft.training.ratings import decline
 from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.measured import Score, direct_scores
-from ringraft.training.ratings.statistics import Interval
+from ringraft.training.ratings.measured import direct_scores
+from ringraft.training.ratings.score import Score, pooled, side_of_level
+from ringraft.training.ratings.statistics import Interval, Tally
 
 FALSE_ALARMS: Final = 0.05
 """The most runs without a gain that ever read "Yes", if someone looks at every milestone."""
 EARLY_LOOKS: Final = 5
 """So many milestones share the first half of those false alarms."""
-UNPLANNED_CHANCE: Final = 0.001
-"""The chance of a false alarm at one look at other games. Nothing limits the number of such looks."""
+OUTCLASSED_ELO: Final = 450.0
+"""The first model no longer scores once it is surely this far behind, as after 60 lost games in a row."""
 
 
 class State(StrEnum):
@@ -54,6 +57,7 @@ class Run:
 
 
 class Played(NamedTuple):
+    model: str
     opponent: str
     score: Score
 
@@ -64,25 +68,28 @@ class Verdict:
     model: str | None = None
     """The model that has played. Without any such games, the best one."""
     gain: Played | None = None
-    """Its games against the first model."""
-    recent: Played | None = None
-    """Its games against the best model of a third of the run ago, which may be the first."""
+    """Its games against the first model, or those of an older model if the first no longer scores."""
+    step: Sequence[Played] = ()
+    """Its games against the best model of a third of the run ago, which may be the first, and then the other pairs."""
     newer: int = 0
     """The number of models that are newer than the best one."""
     clearly_worse: int = 0
-    """How many of those have clearly lost to it, in games or in points. Only counted while the first is the best."""
+    """How many of those have clearly lost to it. Only counted while the first is the best."""
     unplayed: tuple[str, ...] = ()
     """The opponents that the best model has to play, if the verdict lacks games."""
     beats_first: bool = False
     """The win against the first model is clear, whatever the recent games show."""
-    is_within_luck: bool = False
-    """Both intervals are above 0, but not far enough for repeated looks."""
-    lacks_points: bool = False
-    """The rounds of a game for points are clearly won, but the mean points do not bear that out."""
+    overruling: Played | None = None
+    """Newer games that contradict the milestone."""
     estimate: Interval | None = None
     """The gain by the ratings, if that is clearly more than the games show."""
     uneven_score: float | None = None
     """As in ``Ratings``."""
+
+    @property
+    def recent(self) -> Score | None:
+        """All games of the step."""
+        return pooled([played.score for played in self.step]) if self.step else None
 
 
 def earlier_best(models: Sequence[str], bests: Container[str], first: str, model: str) -> str:
@@ -102,11 +109,31 @@ def look_chance(number: int) -> float:
 
 def milestones_of(ratings: Ratings, run: Run) -> dict[str, Mapping[str, Score]]:
     """Return the scores of the run's finished milestones by model and opponent, oldest first."""
+    measured = _measured_models(ratings, run)
     return {
         model: {opponent: Score(tally, ratings.players) for opponent, tally in ratings.milestones[model].items()}
-        for model in run.models
-        if model in ratings.milestones and model != run.playing
+        for model in run.models[: run.models.index(measured[-1]) + 1 if measured else 0]
+        if model in ratings.milestones
     }
+
+
+def _measured_models(ratings: Ratings, run: Run) -> list[str]:
+    """Return the best model of each finished milestone. Only it plays the first model and the fixed agents."""
+    after_first = set(run.models[run.models.index(run.first) + 1 if run.first in run.models else 1 :])
+    played = (model for model in run.models if model in ratings.milestones and model != run.playing)
+    return [model for model in played if not after_first.issuperset(ratings.milestones[model])]
+
+
+def has_outclassed_first(ratings: Ratings, run: Run) -> bool:
+    """Return whether the first model did not score in the last milestone that it played."""
+    first = run.first or run.models[0]
+    gains = [scores[first] for scores in milestones_of(ratings, run).values() if first in scores]
+    return bool(gains) and is_outclassed(gains[-1])
+
+
+def is_outclassed(gain: Score) -> bool:
+    """Return whether the first model no longer scores. A lead in points has no such ceiling."""
+    return not gain.tally.has_points and gain.elo.low >= OUTCLASSED_ELO
 
 
 def verdict(ratings: Ratings, run: Run) -> Verdict:
@@ -136,7 +163,7 @@ def _clearly_worse(ratings: Ratings, best: str, newer: Sequence[str]) -> int:
     """Return how many of the newer models have clearly lost to the best one, in their gates or since."""
     scores = direct_scores(ratings, {best, *newer}, with_gates=True)
     against_best = (scores[model][best] for model in newer if best in scores.get(model, {}))
-    return sum(score.elo.high < 0 or points.is_clearly_behind(score.tally) for score in against_best)
+    return sum(score.side() < 0 for score in against_best)
 
 
 def _is_outdated(models: Sequence[str], measured: Verdict, newer: int) -> bool:
@@ -147,9 +174,9 @@ def _is_outdated(models: Sequence[str], measured: Verdict, newer: int) -> bool:
 
 
 def _overstated_gain(ratings: Ratings, measured: Verdict) -> Interval | None:
-    if measured.model is None or measured.gain is None:
+    if measured.gain is None or measured.gain.score.tally.has_points:
         return None
-    estimate = ratings.difference(measured.model, measured.gain.opponent)
+    estimate = ratings.difference(measured.gain.model, measured.gain.opponent)
     elo = measured.gain.score.elo
     return estimate if estimate is not None and not elo.is_lower_bound and estimate.low > elo.high else None
 
@@ -166,17 +193,55 @@ class _Evidence:
         self._contenders = run.models[self._places[first] + 1 : self._places[best] + 1]
 
     def from_milestones(self) -> Verdict | None:
-        """Return None unless a milestone has games against both earlier models."""
-        milestones = milestones_of(self._ratings, self._run)
-        contenders = set(self._contenders)
-        for number, (model, scores) in reversed(list(enumerate(milestones.items(), 1))):
-            earlier = self._against_earlier(model, scores) if model in contenders else []
-            if (recent := self._recent(model, earlier)) is not None:
-                return self._judge(model, earlier[0], recent, look_chance(number))
+        """Return None unless a milestone has its step, and it or an earlier one has games against the first model."""
+        milestones, contenders = milestones_of(self._ratings, self._run), set(self._contenders)
+        gain, found = None, None
+        for number, model in enumerate(_measured_models(self._ratings, self._run), 1):
+            earlier = self._against_earlier(model, milestones[model]) if model in contenders else []
+            gain = self._gain(earlier) or gain
+            recent = self._recent(model, earlier)
+            if gain is not None and recent is not None and (gain.model == model or is_outclassed(gain.score)):
+                found = gain, recent, number
+        if found is None:
+            return None
+        gain, recent, number = found
+        judged = _judge(recent.model, gain, self._step(recent, milestones), look_chance(number))
+        return self._overruled(judged) or judged
+
+    def _step(self, recent: Played, milestones: Mapping[str, Mapping[str, Score]]) -> list[Played]:
+        """Return the pairs that reach across ``recent.opponent``, newest first. No model is in two of them.
+
+        Some may be of the milestone before, if a loop has ended soon after it.
+        """
+        first, middle, last = (self._places[model] for model in (self._first, recent.opponent, recent.model))
+        pairs = {recent.opponent: recent}
+        for model in reversed(self._run.models[middle + 1 : last]):
+            for played in reversed(self._against_earlier(model, milestones.get(model, {}))):
+                if first < self._places[played.opponent] < middle and played.opponent not in pairs:
+                    pairs[played.opponent] = played
+                    break
+        return list(pairs.values())
+
+    def _overruled(self, judged: Verdict) -> Verdict | None:
+        """A "Yes" or "No" gives way if other games of its model, or of a newer one, clearly show the opposite."""
+        if judged.state not in (State.GAINING, State.LOSING):
+            return None
+        assert judged.model and judged.gain and judged.recent
+        opposite = -1 if judged.state is State.GAINING else 1
+        grounds = {judged.gain.opponent: judged.gain.score, judged.step[0].opponent: judged.recent}
+        opponents = [opponent for opponent, score in grounds.items() if score.side() == -opposite]
+        models = self._run.models[self._places[judged.model] : self._places[self._best] + 1]
+        scores = direct_scores(self._ratings, {*models, *opponents})
+        for model, opponent in product(reversed(models), opponents):
+            if (score := scores.get(model, {}).get(opponent)) is None:
+                continue
+            others = Score(score.tally - self._ratings.milestones.get(model, {}).get(opponent, Tally()), score.players)
+            if others.side(look_chance(1)) == opposite:
+                return replace(judged, state=State.UNCLEAR, overruling=Played(model, opponent, others))
         return None
 
     def from_rating_games(self) -> Verdict:
-        """An older model's games are shown, but confirm nothing. In training, only a milestone gives a "Yes"."""
+        """These games decide only if they are the best model's, and no milestone is to come."""
         run = self._run
         scores_by_model = direct_scores(self._ratings, self._places)
         opponents = (self._first, earlier_best(run.models, run.bests, self._first, self._best))
@@ -184,24 +249,24 @@ class _Evidence:
         unplayed = tuple(opponent for opponent in dict.fromkeys(opponents) if opponent not in played)
         for model in reversed(self._contenders):
             earlier = self._against_earlier(model, scores_by_model.get(model, {}))
-            if earlier and self._places[earlier[0].opponent] <= self._places[self._first]:
-                gain = max(earlier, key=self._weight_as_first)
-                judged = self._judge(model, gain, self._recent(model, earlier), UNPLANNED_CHANCE)
-                if model != self._best or (run.is_training and judged.state is not State.LOSING):
+            if (gain := self._gain(earlier)) is not None:
+                recent = self._recent(model, earlier)
+                judged = _judge(model, gain, [recent] if recent else [], look_chance(1))
+                if model != self._best or run.is_training or run.playing:
                     judged = replace(judged, state=State.UNCONFIRMED)
                 return replace(judged, unplayed=unplayed)
         return Verdict(State.UNCONFIRMED, self._best, unplayed=unplayed)
 
-    def _weight_as_first(self, played: Played) -> int:
+    def _gain(self, earlier: Sequence[Played]) -> Played | None:
         """A model from before the first one can stand for it, as in the final match of an old release."""
-        return played.score.tally.games if self._places[played.opponent] <= self._places[self._first] else 0
+        as_first = (played for played in earlier if self._places[played.opponent] <= self._places[self._first])
+        return max(as_first, key=lambda played: played.score.tally.games, default=None)
 
     def _against_earlier(self, model: str, scores: Mapping[str, Score]) -> list[Played]:
         """Return a model's games against the models of the run's older two thirds, oldest first."""
         end = min(self._places[model], max(_two_thirds(len(self._places)), self._places[self._first] + 1))
-        opponents = (opponent for opponent in scores if self._places.get(opponent, end) < end)
-        played = (Played(opponent, scores[opponent]) for opponent in sorted(opponents, key=self._places.__getitem__))
-        return [games for games in played if games.score.tally.games]
+        opponents = sorted((each for each in scores if self._places.get(each, end) < end), key=self._places.__getitem__)
+        return [Played(model, opponent, scores[opponent]) for opponent in opponents if scores[opponent].tally.games]
 
     def _recent(self, model: str, earlier: Sequence[Played]) -> Played | None:
         """The run has grown since the model was trained, so its opponent may be newer than it had to be then."""
@@ -211,30 +276,13 @@ class _Evidence:
         oldest = earlier_best(until_model, self._run.bests, self._first, model)
         return earlier[-1] if self._places[earlier[-1].opponent] >= self._places[oldest] else None
 
-    def _lacks_points(self, model: str, played: Played) -> bool:
-        earned = points.between(self._ratings, model, played.opponent)
-        return points.is_unsupported(replace(played.score.tally, points=earned))
 
-    def _judge(self, model: str, gain: Played, recent: Played | None, chance: float) -> Verdict:
-        beats_first = gain.score.is_clear_win(chance) and not self._lacks_points(model, gain)
-        state, is_within_luck = State.UNCLEAR, False
-        if gain.score.is_clear_loss(chance):
-            state = State.LOSING
-        elif recent is None:
-            state = State.UNCONFIRMED
-        elif gain.score.is_clear_win(chance) and recent.score.is_clear_win(chance):
-            if self._lacks_points(model, gain) or self._lacks_points(model, recent):
-                return Verdict(state, model, gain, recent, lacks_points=True)
-            state = State.GAINING
-        elif gain.score.elo.low > 0 and recent.score.elo.low > 0:
-            is_within_luck = True
-        lacks_points = state is State.UNCLEAR and gain.score.is_clear_win(chance) and not beats_first
-        return Verdict(
-            state,
-            model,
-            gain,
-            recent,
-            beats_first=beats_first,
-            is_within_luck=is_within_luck,
-            lacks_points=lacks_points,
-        )
+def _judge(model: str, gain: Played, step: Sequence[Played], chance: float) -> Verdict:
+    since_first = side_of_level([gain.score], chance)
+    lately = side_of_level([played.score for played in step], chance) if step else 0
+    state = State.UNCLEAR if step else State.UNCONFIRMED
+    if min(since_first, lately) < 0:
+        state = State.LOSING
+    elif lately > 0 and gain.score.side() > 0:
+        state = State.GAINING
+    return Verdict(state, model, gain, step, beats_first=since_first > 0)

@@ -66,10 +66,10 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
 
 
 @both_kinds
-async def test_a_milestone_has_one_item_for_each_opponent(run, kind):
+async def test_a_milestone_has_one_item_for_each_pair(run, kind):
     await run.post("/loop/start", **TOY, **kind)
     await run.until_after(7, "evaluation")
-    assert sorted(run.sizes("milestone")) == [200, 200, 400, 800]
+    assert sorted(run.sizes("milestone")) == [200, 200, 400, 400, 400]
 
 
 @both_kinds

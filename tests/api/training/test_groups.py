@@ -96,7 +96,7 @@ async def test_endless_seeds_that_are_changed_together_stay_a_group_at_different
     assert await members(lab) == [["e-seed1", "e-seed2"]]
 
 
-async def test_a_group_is_as_long_as_its_shortest_run_and_counts_each_seed_once(lab):
+async def test_all_groups_are_as_long_as_the_shortest_run_and_count_each_seed_once(lab):
     await lab.train_seeds("long", (600, 610), generations=3, **FAST)
     await lab.train("short-seed1", generations=3, seed=1)
     await lab.train("short-seed2", generations=2, seed=2)
@@ -109,11 +109,12 @@ async def test_a_group_is_as_long_as_its_shortest_run_and_counts_each_seed_once(
     ]
     assert groups["short"]["left_out"] == {
         "short-seed3": "has the same seed as short-seed1",
-        "short-seed4": "has not trained generation 1",
+        "short-seed4": "has not trained generation 2",
     }
-    assert verdict["warning"] == Naming("long after generation 3", "--generation 2", "the last of short-seed2")
-    groups, verdict = await lab.compare(generation=2)
-    assert [group["generation"] for group in groups.values()] == [2, 2] and "--generation" not in verdict["warning"]
+    assert verdict["warning"] == Naming("up to generation 2", "the last of short-seed2")
+    assert [group["generation"] for group in groups.values()] == [2, 2]
+    groups, _ = await lab.compare(generation=1)
+    assert [group["generation"] for group in groups.values()] == [1, 1]
 
 
 async def test_seeds_that_arrive_at_one_file_keep_the_error_of_its_rating(lab):

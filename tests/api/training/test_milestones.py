@@ -1,5 +1,7 @@
 """Milestones in loops and campaigns on an in-process node, whose every candidate wins."""
 
+from dataclasses import replace
+
 import pytest
 
 from ringraft.training.planners.judging import MILESTONE_PART
@@ -50,7 +52,7 @@ async def test_a_short_loop_without_rating_games_is_measured_at_its_end_and_its_
 
 async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
     await run.post("/loop/start", **TOY, **SIZES, endless=True)
-    last = await run.until(lambda item: f"{MILESTONE_PART}.2" in item["work_id"])
+    last = await run.until(lambda item: f"{MILESTONE_PART}.3" in item["work_id"])
     shown = await progress(run)
     assert (shown["verdict"]["state"], shown["milestones"]) == ("unconfirmed", [])
     await run.post("/work/complete", **await run.report(last))
@@ -123,6 +125,12 @@ def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     models = [f"g{number}" for number in range(1, 301)]
     schedule = Schedule.of(models, set(models[:290]), "g1", "g290", (200, "g200"))
     agents = [f"bot{number}" for number in range(6)]
-    assert schedule.share_games(240, agents, is_new_best=False) == {"g200": 120, "g1": 60, **dict.fromkeys(agents, 20)}
+    step = {(f"g{290 - at}", f"g{200 - at}"): 20 for at in range(6)}
+    against_agents = {("g290", agent): 20 for agent in agents}
+    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents | {
+        ("g290", "g1"): 60
+    }
+    outclassed = replace(schedule, is_first_outclassed=True)
+    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents
     assert (count_games(240, 100, 0), count_games(25_000, 100, 0)) == (960, GAMES_MAX)
     assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)

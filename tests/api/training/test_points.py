@@ -3,16 +3,17 @@
 import re
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 from ringraft.base.outcomes import answer_text
 from ringraft.cli.training.loops import _history_table, _shown
 from ringraft.games import points
-from ringraft.training.history.comparison import _from_own_games
-from ringraft.training.planners.judging import Gate, MinScore
+from ringraft.training.ratings import decline
 from ringraft.training.ratings import points as mean_points
 from ringraft.training.ratings.results import GameResult
-from ringraft.training.ratings.statistics import Decision, Tally
+from ringraft.training.ratings.score import Score
+from ringraft.training.ratings.statistics import Tally
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, control, ok
 from tests.api.training.test_games import upload
@@ -36,6 +37,8 @@ RECKLESS = [(-40, 0), *[(1, 0)] * 4]
 """It wins four rounds in five, and loses 7.2 points a game."""
 RISKY = [(-15, 0), *[(1, 0)] * 19]
 """It gains 0.2 points a game, which a gate's rounds cannot show."""
+BOLD = [*[(800, 100)] * 3, *[(600 / 7, 100)] * 7]
+"""It loses seven rounds in ten, and raises the mean score from 100 to 300."""
 
 
 class PointsRun(Run):
@@ -77,16 +80,21 @@ async def test_a_model_that_earns_more_is_promoted_and_the_gate_shows_both_means
     assert entry["outcome"] == "promoted" and "warning" not in status
     assert [entry["points"][side]["value"] for side in ("candidate", "opponent", "lead")] == [54, -18, 72]
     [table] = _history_table(_shown(status))
-    assert table.columns["!POINTS#"](entry) == "54 (38.5 to 69.5)"
+    assert (
+        table.columns["POINTS#"](entry) == "54 (38.5 to 69.5)" and table.columns["!POINTS AHEAD#"](entry)[:3] == "72 "
+    )
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize(("rounds", "outcome"), [(RECKLESS, "rejected"), (RISKY, "undecided")])
-async def test_no_model_is_promoted_on_its_rounds_alone(run, kind, rounds, outcome):
+@pytest.mark.parametrize(
+    ("rounds", "outcome", "is_too_small"),
+    [(RECKLESS, "rejected", False), (RISKY, "rejected", True), (BOLD, "promoted", False)],
+)
+async def test_a_gate_goes_by_the_points_and_says_when_it_is_too_small(run, kind, rounds, outcome, is_too_small):
     status = await run.loop(rounds, 2, **kind)
     entry = status["history"][1]
-    assert entry["score"] >= 0.8 and entry["outcome"] == outcome
-    assert "the rounds and the points disagree" in status["warning"] and "deals_per_round" in status["warning"]
+    assert entry["outcome"] == outcome and (entry["score"] >= 0.55) == (outcome == "promoted")
+    assert ("too small to tell" in status.get("warning", "")) == is_too_small
 
 
 async def test_the_curve_has_both_sides_points_against_the_anchor(run):
@@ -98,10 +106,11 @@ async def test_the_curve_has_both_sides_points_against_the_anchor(run):
     assert progress["verdict"]["answer"] == "Yes" and "mean_score" not in progress["verdict"]
 
 
-async def test_a_run_that_wins_rounds_and_loses_points_does_not_read_yes(run):
+async def test_the_verdict_leads_with_the_points(run):
     await run.loop(RECKLESS, 7, endless=True, gate=False, num_games=400, games_per_item=100)
     verdict = (await run.progress())["verdict"]
-    assert verdict["answer"] == "Not clear" and "without a clear lead in points" in verdict["detail"]
+    assert verdict["state"] != "gaining" and verdict["lead"]["unit"] == "points" and verdict["lead"]["high"] < 0
+    assert " points a game (" in answer_text(verdict)
 
 
 @pytest.mark.parametrize("run", [1], indirect=True)
@@ -129,31 +138,21 @@ async def play_match(run, generations):
     return (await run.get("/training/experiments", params={"config": KEY}))["matches"][0]["verdict"]
 
 
-async def leaderboard_warnings(run):
-    return (await run.get("/elo/leaderboard", params={"config": KEY})).get("warnings", [])
-
-
 @pytest.mark.parametrize("generations", [[2, 1], [1, 2]])
 @pytest.mark.parametrize("rounds", [RECKLESS, STEADY])
-async def test_no_side_is_called_stronger_against_its_points(run, rounds, generations):
+async def test_the_side_with_more_points_is_stronger(run, rounds, generations):
     await run.post("/loop/cancel", id=(await run.loop(rounds, 2, endless=True))["id"])
     names = {side: f"{KEY}@{number}" for side, number in zip(("first", "second"), generations, strict=True)}
     verdicts = [await play_match(run, generations), await run.get("/training/difference", params=names)]
-    if rounds is STEADY:
-        assert [verdict["answer"] for verdict in verdicts] == ["generation 2 is stronger", f"{KEY}@2 is stronger"]
-        assert await leaderboard_warnings(run) == []
-    else:
-        assert all(verdict["answer"] == "Not clear" and "is -7.2 points" in verdict["detail"] for verdict in verdicts)
-        [warning] = await leaderboard_warnings(run)
-        assert "the rounds and the points disagree" in warning
+    winner, lead = (2, 72) if rounds is STEADY else (1, 7.2)
+    assert [each["answer"] for each in verdicts] == [f"generation {winner} is stronger", f"{KEY}@{winner} is stronger"]
+    assert f"by {lead} points a game" in verdicts[0]["detail"] and "points a game" in verdicts[1]["detail"]
 
 
-async def test_a_gate_lost_on_points_shows_on_the_leaderboard_until_its_short_rounds_are_excluded(run, tmp_path):
+async def test_a_version_with_longer_rounds_advises_to_exclude_the_short_ones(run, tmp_path):
     await run.post("/loop/cancel", id=(await run.loop(RECKLESS, 2, endless=True))["id"])
     detail = (await run.progress())["verdict"]["detail"]
     assert "did not replace" in detail and "judge_games" not in detail
-    [warning] = await leaderboard_warnings(run)
-    assert warning.startswith(f"{KEY}@2 ranks above {KEY}@1, but the rounds and the points disagree")
 
     longer = (GAME % 4).replace('"{candidate}"]', '"{candidate}"], deals_per_round: 100')
     added = await run.post("/games", **await upload(run.api.node, tmp_path, text=longer))
@@ -190,24 +189,24 @@ def tally_of(rounds):
     return Tally(result["wins"], result["draws"], result["losses"], points=sums)
 
 
-def test_a_model_that_loses_most_rounds_but_earns_more_gets_the_advice():
-    tally = tally_of([(other, own) for own, other in RECKLESS] * 20)
-    assert Gate(MinScore(0.55, 2), 100).decide(tally) is Decision.NOT_BETTER
-    assert "won 20 rounds and lost 80, but its lead is +7.2" in mean_points.warning(tally)
+@pytest.mark.parametrize(("candidate", "opponent"), [("bold", "plain"), ("z", "a")])
+def test_the_ratings_follow_the_points(candidate, opponent):
+    tally = tally_of(BOLD * 20)
+    ratings = rate([replace(match(candidate, opponent, tally.wins, tally.losses), point_sums=tally.points)])
+    assert Score(tally).side() == 1 and ratings.difference(candidate, opponent).low > 0
 
 
-def test_a_run_is_not_called_stronger_while_its_points_against_any_rival_disagree():
-    tallies = {"close": tally_of([(1, 0), (1, 0), (0, 1)] * 50), "rich": tally_of(RECKLESS * 40)}
-    ratings = rate(
-        [
-            replace(match("top", name, tally.wins, tally.losses), point_sums=tally.points)
-            for name, tally in tallies.items()
-        ]
-    )
-    rated = [({"name": row.model, "rated_generation": 1}, row) for row in ratings.rows]
-    assert _from_own_games(rated[:2], ratings)["answer"] == "top is stronger"
-    verdict = _from_own_games(rated, ratings)
-    assert verdict["answer"] == "Not clear" and "top won 160 rounds against rich" in verdict["detail"]
+@pytest.mark.parametrize(("score", "is_slight"), [(98.8, True), (50, False)])
+def test_a_slightly_lower_score_is_no_fall(score, is_slight):
+    assert decline.is_slight({"points": mean_points.match_view(tally_of([(100, score)] * 60))}) == is_slight
+
+
+def test_the_interval_of_a_lead_stands_rare_large_losses():
+    """The true lead is 0, so 2.5 % of the intervals may lie above it."""
+    samples = np.random.default_rng(0).choice([1.0, -9.0], (400, 60), p=[0.9, 0.1])
+    tallies = [tally_of((lead, 0) for lead in sample) for sample in samples.tolist()]
+    by_student = sum(mean_points.mean(tally.points.lead).low > 0 for tally in tallies)
+    assert sum(Score(tally).side() > 0 for tally in tallies) <= 0.025 * len(tallies) < by_student
 
 
 def test_the_points_of_a_worker_that_is_set_aside_leave_the_sums():

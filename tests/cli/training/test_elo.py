@@ -40,8 +40,8 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     assert "+9 =0 -1" in run(tmp_path, "elo", "history", *addr).stdout
     synced = run(tmp_path, "elo", "sync", *addr)
     assert (synced.returncode, "2 results" in synced.stderr) == (0, True)
-    run(tmp_path, "elo", "result", "hex8", "cd" * 32, model, "--wins", "32", "--losses", "8", *addr)
+    run(tmp_path, "elo", "result", "hex8", "cd" * 32, model, "--wins", "38", "--losses", "2", *addr)
     lines = [line.split(None, 1) for line in run(tmp_path, "elo", "progress", *addr).stdout.splitlines()]
-    assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+241 Elo (+109 to +372) at generation 2"]]
+    assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+512 Elo (+282 to +741) at generation 2"]]
     unknown = run(tmp_path, "elo", "progress", "--config", "hex9_2p", *addr)
     assert (unknown.returncode, "try hex8_2p" in unknown.stderr) == (ExitCode.ERROR, True)

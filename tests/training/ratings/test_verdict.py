@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from ringraft.base.outcomes import verdict_text
+from ringraft.base.outcomes import answer_text, verdict_text
 from ringraft.training.ratings import verdict as rule
 from ringraft.training.ratings.answers import view
-from ringraft.training.ratings.measured import Score, measured_lead
-from ringraft.training.ratings.statistics import Tally
+from ringraft.training.ratings.measured import measured_lead
+from ringraft.training.ratings.score import Score
+from ringraft.training.ratings.statistics import Tally, elo
 from ringraft.training.ratings.verdict import Run, State, verdict
 from tests.training.ratings.rating import rate
 from tests.training.ratings.simulated import chain, match
@@ -32,18 +33,19 @@ def shown(results, run):
 
 
 def ninth(first, recent, **more):
-    return [milestone("g8", "g0", *first, **more), milestone("g8", "g5", *recent, **more)]
+    step = [milestone(f"g{new}", f"g{new - 3}", *recent, **more) for new in (8, 7, 6)]
+    return [milestone("g8", "g0", *first, **more), *step]
 
 
 @pytest.mark.parametrize(
     ("first", "recent", "state"),
     [
-        ((50, 10), (80, 40), State.GAINING),
-        ((50, 10), (62, 58), State.UNCLEAR),
-        ((50, 10), (30, 90), State.UNCLEAR),
-        ((32, 28), (80, 40), State.UNCLEAR),
-        ((10, 50), (80, 40), State.LOSING),
-        ((5, 0), (6, 0), State.UNCLEAR),
+        ((55, 5), (90, 30), State.GAINING),
+        ((55, 5), (62, 58), State.UNCLEAR),
+        ((55, 5), (30, 90), State.LOSING),
+        ((32, 28), (90, 30), State.UNCLEAR),
+        ((5, 55), (90, 30), State.LOSING),
+        ((5, 0), (1, 0), State.UNCLEAR),
     ],
 )
 def test_yes_needs_a_clear_win_against_both_earlier_models(first, recent, state):
@@ -58,24 +60,24 @@ def test_the_gain_is_that_of_the_milestone_alone_and_an_inflated_curve_is_named(
     assert "clearly too high" in answer["detail"]
 
 
-def test_a_perfect_score_is_a_lower_bound_and_both_scores_are_given():
+def test_a_perfect_score_is_a_lower_bound():
     answer = shown([*chain(9, 39, 1), *ninth((200, 0), (61, 59))], run_of(9))
-    assert verdict_text(answer).startswith("Clearly stronger than generation 1, by at least +687 Elo at generation 9,")
-    assert answer["gain"]["value"] == answer["gain"]["low"] and "won 61, drew 0 and lost 59" in answer["detail"]
+    assert verdict_text(answer).startswith("Clearly stronger than generation 1, which no longer scores, but the recent")
+    assert answer["gain"]["value"] == answer["gain"]["low"] and "+6 Elo" in answer["detail"]
     assert "too high" not in answer["detail"]
 
 
 def test_each_later_milestone_needs_a_clearer_win():
     assert sum(map(rule.look_chance, range(1, 10_000))) < rule.FALSE_ALARMS
-    narrow = [milestone("g29", "g0", 60, 0), milestone("g29", "g19", 75, 45)]
+    narrow = [milestone("g29", "g0", 60, 0), milestone("g29", "g19", 103, 17)]
     earlier = [milestone(f"g{number}", "g0", 60, 0) for number in range(3, 15)]
     assert shown(narrow, run_of(30))["answer"] == "Yes"
     answer = shown([*earlier, *narrow], run_of(30))
-    assert answer["answer"] == "Not clear" and "luck" in answer["detail"]
+    assert answer["answer"] == "Not clear" and "does not confirm" in answer["detail"]
 
 
 def test_the_last_milestone_stands_under_its_own_generation_while_the_next_is_played():
-    results = [*ninth((50, 10), (80, 40)), milestone("g13", "g0", 2, 0), milestone("g13", "g8", 1, 1)]
+    results = [*ninth((55, 5), (90, 30)), milestone("g13", "g0", 2, 0), milestone("g13", "g8", 1, 1)]
     answer = shown(results, run_of(14, playing="g13", is_training=True))
     assert (answer["answer"], answer["generation"]) == ("Yes", 9) and "14 is playing" in answer["detail"]
     assert shown(results, run_of(14))["generation"] == 14
@@ -88,7 +90,7 @@ def test_a_milestone_without_its_recent_games_gives_no_yes():
 
 
 def test_a_milestone_of_a_newer_model_than_the_best_does_not_count():
-    results = [milestone("g3", "g0", 30, 30), milestone("g3", "g1", 60, 60), *ninth((50, 10), (80, 40))]
+    results = [milestone("g3", "g0", 30, 30), milestone("g3", "g1", 60, 60), *ninth((55, 5), (90, 30))]
     assert shown(results, run_of(9, "g4"))["generation"] == 4
 
 
@@ -96,11 +98,11 @@ def test_a_milestone_of_a_newer_model_than_the_best_does_not_count():
     ("count", "best", "state"), [(12, "g8", "gaining"), (19, "g8", "unclear"), (19, None, "unclear")]
 )
 def test_an_old_win_is_no_yes(count, best, state):
-    assert shown([*chain(count, 30, 10), *ninth((50, 10), (80, 40))], run_of(count, best))["state"] == state
+    assert shown([*chain(count, 30, 10), *ninth((55, 5), (90, 30))], run_of(count, best))["state"] == state
 
 
 def test_a_run_without_milestones_is_judged_by_the_same_two_opponents():
-    steps, direct = chain(9, 30, 10), [match("g0", "g8", 10, 50), match("g8", "g5", 90, 30)]
+    steps, direct = chain(9, 30, 10), [match("g0", "g8", 10, 50), match("g8", "g5", 110, 10)]
     assert shown([*steps, *direct], run_of(9))["state"] == "gaining"
     assert shown([*steps, *direct], run_of(9, is_training=True))["state"] == "unconfirmed"
 
@@ -116,9 +118,9 @@ def test_steps_and_gate_games_confirm_nothing():
     [
         ([], 1, "g0", State.TOO_EARLY),
         (chain(1, 0, 0), 2, "g0", State.TOO_EARLY),
-        (chain(2, 32, 8), 2, "g1", State.GAINING),
+        (chain(2, 38, 2), 2, "g1", State.GAINING),
         (chain(2, 22, 18), 2, "g1", State.UNCLEAR),
-        (chain(2, 8, 32), 2, "g1", State.LOSING),
+        (chain(2, 2, 38), 2, "g1", State.LOSING),
         (chain(11, 20, 20), 11, "g0", State.TOO_EARLY),
         (chain(30, 20, 20), 30, "g0", State.PLATEAU),
         (chain(30, 20, 20), 30, "g29", State.PLATEAU),
@@ -131,35 +133,75 @@ def test_clear_cases(known, count, best, state):
 @pytest.mark.parametrize("players", range(2, 9))
 def test_an_even_score_depends_on_the_players(players):
     even, better = (Score(Tally(wins, 0, 100 * players - wins), players) for wins in (100, 150))
-    assert even.elo.value == pytest.approx(0, abs=0.01) and not (even.is_clear_win(0.01) or even.is_clear_loss(0.01))
-    assert better.is_clear_win(0.01) and Score(Tally(50, 0, 100 * players - 50), players).is_clear_loss(0.01)
+    assert even.elo.value == pytest.approx(0, abs=0.01) and even.side(0.01) == 0
+    assert better.side(0.01) == 1 and Score(Tally(50, 0, 100 * players - 50), players).side(0.01) == -1
 
 
 def test_draws_hide_no_win_but_void_and_repeated_games_do():
-    assert Score(Tally(14, 105, 1), 2).is_clear_win(0.01)
-    assert not Score(Tally(40, 0, 0, void=30), 2).is_clear_win(0.01)
-    assert not Score(Tally.of(100, 0, 0, distinct=2), 2).is_clear_win(0.01)
+    assert Score(Tally(14, 105, 1), 2).side(0.01) == 1
+    assert not Score(Tally(40, 0, 0, void=30), 2).side(0.01)
+    assert not Score(Tally.of(100, 0, 0, distinct=2), 2).side(0.01)
 
 
 def test_two_agents_are_compared_by_their_own_games_from_either_side():
     ratings = rate([*chain(3, 30, 10), match("g2", "g0", 40, 0, gate=True)])
     assert measured_lead(ratings, "g2", "g0") is None
-    assert measured_lead(ratings, "g0", "g1").value == pytest.approx(-190.85)
+    assert measured_lead(ratings, "g0", "g1").elo.value == pytest.approx(-190.85)
 
 
-@pytest.mark.parametrize(
-    ("count", "recent", "doubt", "next_step"),
-    [
-        (9, (62, 58), "the recent gain, since generation 6, is not confirmed", "elo match hex8_2p@9 hex8_2p@6 --games"),
-        (9, (30, 90), "it lost to generation 6", "milestone of a newer best model"),
-        (19, (80, 40), "no gain since then is confirmed", "milestone of a newer best model"),
-    ],
-)
-def test_a_clear_gain_over_the_first_model_is_said_first(count, recent, doubt, next_step):
-    answer = shown([*chain(count, 30, 10), *ninth((50, 10), recent)], run_of(count))
-    headline, rest = verdict_text(answer).split(". ", 1)
-    assert headline.startswith("Clearly stronger than generation 1, by +280 Elo") and headline.endswith(doubt)
-    assert next_step in rest and (answer["state"], answer["answer"]) == ("unclear", "Not clear")
+@pytest.mark.parametrize(("count", "recent"), [(9, (62, 58)), (19, (90, 30))])
+def test_a_clear_gain_over_the_first_model_is_said_first(count, recent):
+    answer = shown([*chain(count, 30, 10), *ninth((55, 5), recent)], run_of(count))
+    assert verdict_text(answer).startswith("Clearly stronger than generation 1, by +417 Elo")
+    assert (answer["state"], answer["answer"]) == ("unclear", "Not clear") and answer["detail"].count(". ") <= 1
+
+
+@pytest.mark.parametrize(("pairs", "start"), [(1, "Not clear"), (6, "No")])
+def test_a_measured_loss_is_never_called_stronger(pairs, start):
+    step = [milestone(f"g{20 - at}", f"g{13 - at}", 60, 142) for at in range(pairs)]
+    text = answer_text(shown([milestone("g20", "g0", 55, 5), *step], run_of(21)))
+    assert text.startswith(f"{start}, -150 Elo") and text.endswith("from generation 14 to 21")
+
+
+@pytest.mark.parametrize("record", [(560, 240), (240, 560)])
+def test_no_number_of_games_tells_the_level_from_one_pair_of_models(record):
+    answer = shown([milestone("g8", "g0", *record), milestone("g8", "g5", *record)], run_of(9))
+    assert answer["state"] == "unclear" and "single models scatter" in answer["detail"]
+
+
+def test_one_outlier_among_the_pairs_gives_no_yes():
+    step = [milestone(f"g{20 - at}", f"g{13 - at}", *((100, 100) if at else (200, 0))) for at in range(4)]
+    assert shown([milestone("g20", "g0", 55, 5), *step], run_of(21))["state"] == "unclear"
+
+
+@pytest.mark.parametrize("model", ["g8", "g10"])
+def test_a_no_gives_way_to_newer_games(model):
+    lost = [*chain(11, 30, 10), *ninth((5, 55), (60, 60))]
+    assert shown(lost, run_of(11))["state"] == "losing"
+    answer = shown([*lost, match(model, "g0", 180, 20)], run_of(11))
+    assert answer_text(answer).startswith("Not clear, +382 Elo") and "won 180" in answer["detail"]
+
+
+def test_the_pairs_of_an_unfinished_milestone_do_not_count():
+    results = [*ninth((55, 5), (90, 30)), milestone("g12", "g7", 0, 120)]
+    run = run_of(14, playing="g13", is_training=True)
+    assert shown(results, run)["answer"] == "Yes" and "g12" not in rule.milestones_of(rate(results), run)
+
+
+def test_the_step_leads_once_the_first_model_no_longer_scores():
+    results = ninth((200, 0), (90, 30))
+    assert rule.has_outclassed_first(rate(results), run_of(9))
+    assert not rule.has_outclassed_first(rate(ninth((190, 10), (90, 30))), run_of(9))
+    results += [milestone(f"g{new}", f"g{new - 5}", 100, 20) for new in (13, 12, 11)]
+    answer = shown([*results, milestone("g13", "random", 20, 0)], run_of(14))
+    assert answer_text(answer) == "Yes, +280 Elo (+232 to +328) from generation 9 to 14"
+    assert answer["detail"] == "Generations 12 to 14 won 300, drew 0 and lost 60 against generations 7 to 9."
+    assert round(answer["gain"]["value"]) == 687
+
+
+def test_a_gate_and_a_match_count_draws_as_a_comparison_does():
+    tally = Tally(31, 367, 2)
+    assert 0 < elo(tally).low == pytest.approx(Score(tally).elo.low, abs=0.01)
 
 
 def test_a_run_without_a_gain_is_not_called_stronger():
@@ -183,9 +225,8 @@ def test_a_longer_gate_is_not_advised_for_models_that_were_clearly_worse(wins, i
     assert text.startswith("No gain was shown") and ("judge_games" in text) == is_advised
 
 
-@pytest.mark.parametrize(("first", "recent"), [((7, 1), (4, 4)), ((7, 1), (7, 1)), ((1, 7), (4, 4))])
+@pytest.mark.parametrize(("first", "recent"), [((7, 1), (4, 4)), ((7, 1), (3, 1)), ((1, 7), (4, 4))])
 def test_an_unclear_verdict_whose_interval_excludes_zero_says_why(first, recent):
     answer = shown([*chain(9, 30, 10), *ninth(first, recent)], run_of(9))
     assert answer["state"] == "unclear" and answer["gain"]["low"] * answer["gain"]["high"] > 0
-    assert answer["detail"].startswith("The interval excludes 0, but") and "these 8 games" in answer["detail"]
-    assert "elo match hex8_2p@9 hex8_2p@1" in answer["detail"]
+    assert "does not settle" in answer["detail"]

@@ -10,7 +10,7 @@ from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Finished
 from ringraft.training.ratings import points
-from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
+from ringraft.training.ratings.statistics import Decision, Tally, elo, score_interval
 
 
 def report_running(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
@@ -56,13 +56,13 @@ def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) ->
     if tally.games:
         lead = elo(tally, loop.game.players)
         match = GateMatch(
-            score=round(tally.score_among(loop.game.players), 4),
+            score=round(tally.by_points.score_among(loop.game.players), 4),
             elo=lead.value,
             elo_low=lead.low,
             elo_high=lead.high,
             record=(tally.wins, tally.draws, tally.losses),
             is_undecided=loop.judge.gate.decide(tally) is Decision.UNDECIDED,
-            points=points.match_view(tally.points),
+            points=points.match_view(tally),
         )
     return entry | gate_fields(progress.best, match, errors=errors, is_promoted=passed)
 
@@ -73,6 +73,7 @@ def report_final(loop: Loop, tally: Tally, errors: int) -> dict[str, Any]:
         "against": loop.progress.first,
         **tally.as_fields(),
         "errors": errors,
-        "score": wilson(tally, players=loop.game.players).rounded(4),
+        "score": score_interval(tally, loop.game.players).rounded(4),
         "elo": elo(tally, loop.game.players).rounded(1),
+        **({"points": means} if (means := points.match_view(tally)) else {}),
     }
