@@ -261,7 +261,7 @@ def simulate(case: Case, seed: int) -> Outcome:
     gain, true_gain = None, 0.0
     if shown.model is not None and shown.gain is not None:
         gain = shown.gain.score.elo
-        true_gain = min(ELO_SHOWN_MAX, run.true_elo(shown.model, shown.gain.opponent))
+        true_gain = min(ELO_SHOWN_MAX, run.true_elo(shown.gain.model, shown.gain.opponent))
     return Outcome(
         None if row is None else abs(row.elo - ANCHOR_ELO - run.true_elo(row.model, ANCHOR)) <= row.error,
         None if row is None else abs(row.elo - run.strength[row.model]) <= row.error,

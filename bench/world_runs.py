@@ -54,7 +54,7 @@ class WorldRun:
         self._bests: list[str] = []
         self._earlier: tuple[tuple[int, str], ...] = ()
         self._last_milestone: tuple[int, str] | None = None
-        self._is_first_outclassed = False
+        self.is_first_outclassed = False
         self.games = 0
 
     def add_generation(self) -> None:
@@ -82,7 +82,7 @@ class WorldRun:
     def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
         best = self._bests[-1]
         schedule = Schedule.of(self._models, set(self._bests), self._bests[0], best, self._last_milestone)
-        schedule = replace(schedule, is_first_outclassed=self._is_first_outclassed)
+        schedule = replace(schedule, is_first_outclassed=self.is_first_outclassed)
         judge = replace(self._judge, standing=replace(self._judge.standing, best=best, milestones=schedule))
         if milestone := judge.milestone_matches("", best, games, None):
             self._last_milestone = generation, best
@@ -112,7 +112,7 @@ class WorldRun:
         rated = {row.model: row for row in ratings.rows if row.model in numbers}
         line = Line(numbers, [], self._bests[-1], ratings, None, rated)
         line = replace(line, bests=frozenset(self._bests), is_training=True)
-        self._is_first_outclassed = has_outclassed_first(ratings, run_of(line))
+        self.is_first_outclassed = has_outclassed_first(ratings, run_of(line))
         return verdict_of(line)
 
     def true_elo(self, generation: int, older: int) -> float:
@@ -125,7 +125,7 @@ class Seen:
     """What a user saw of one run."""
 
     holds: dict[int, bool] = field(default_factory=dict)
-    """By generation: whether the interval of the gain over the first model had the truth. Absent without one."""
+    """By generation: whether the gain's interval had the truth. Absent if the first model does not play."""
     holds_recent: dict[int, bool] = field(default_factory=dict)
     games: dict[int, int] = field(default_factory=dict)
     first_yes: int | None = None
@@ -148,7 +148,7 @@ def watch(world: World, seed: int, generations: int, settings: Mapping[str, Any]
         seen.games[generation] = run.games
         played = verdict["generation"]
         for holds, shown, older in (
-            (seen.holds, verdict["gain"], verdict["first_generation"]),
+            (seen.holds, None if run.is_first_outclassed else verdict["gain"], verdict["first_generation"]),
             (seen.holds_recent, verdict["recent_gain"], verdict["since_generation"]),
         ):
             if shown and played and older and older != played:
