@@ -85,7 +85,7 @@ READS = (
     "/datasets/nim_2p:folded/items?excluded=true", "/datasets/nim_2p:folded/states", "/datasets/nim_2p:fork",
     "/models/nim_2p:fork/generations", "/elo/history?config=nim_2p", "/elo/history?config=square8_2p",
     "/datasets/hex8_2p:sealed", "/models/nim_2p:endless/details", "/models/nim_2p:endless/records?first=1&last=1",
-    "/games/piles", "/elo/exclusions?config=hex8_2p",
+    "/games/piles", "/elo/exclusions?config=hex8_2p", "/datasets/nim_2p:heir", "/models/nim_2p:heir",
 )  # fmt: skip
 OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics", "/datasets/hex8_2p:sealed/items?end=3")
 """Reads of ``output.db`` and of a volume, which backups leave out."""
@@ -139,6 +139,7 @@ class Recording:
         (directory / "nim" / "notes.txt").write_text("This file makes a second version.")
         self.command("game add", str(directory / "nim"))
         folded = self.folded_loop()
+        self.deleted_run()
         finished = self.post("/loop/start", LOOP)["id"]
         eventually(lambda: self.get(f"/loop/status?id={finished}")["state"] == "done")
         endless = self.endless_loop()
@@ -171,6 +172,13 @@ class Recording:
         self.post("/models/nim_2p:folded/rollback", {"to": 1})
         self.post("/datasets/nim_2p:folded/exclude", {"generations": [0, 0]})
         return loop
+
+    def deleted_run(self):
+        """Leave a deleted run, and its fork with a milestone."""
+        for settings in ({"name": "gone"}, {"name": "heir", "from": "nim:gone@2", "generations": 6}):
+            loop = self.post("/loop/start", {**LOOP, **settings})["id"]
+            eventually(lambda loop=loop: self.get(f"/loop/status?id={loop}")["state"] == "done", timeout_s=600)
+        eventually(lambda: self.post("/training/delete", {"runs": ["nim:gone"]})["status"] == "deleted")
 
     def sealed_games(self):
         """Leave a dataset whose older items are in a volume."""
@@ -324,7 +332,7 @@ class Recording:
         self.register("g3", ["gang", "other-gang"])
         self.add("gang", gang={"size": 2, "timeout_s": 5})
         self.cluster.claim("gang", "g2")
-        eventually(lambda: time.sleep(0.1) or "GANG_TIMED_OUT" in str(self.get("/events?limit=1000&since=0")))
+        eventually(lambda: time.sleep(0.1) or "GANG_TIMED_OUT" in str(self.get("/events?newest=true")))
         self.add("other-gang", gang={"size": 2, "timeout_s": 3600})
         self.cluster.claim("other-gang", "g3")
         self.add("awaited")

@@ -22,6 +22,7 @@ RELEASES = {
     "0.4.0": Release("12c54a1", 8),
     "0.5.0": Release("dd46094", 9),
     "0.6.0": Release("a63894a", 10),
+    "0.7.0": Release("a974dfd", 11),
 }
 
 
