@@ -73,7 +73,7 @@ TIERS = {
         "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
         "docs/test_training_pages.py", "cli/training/test_run_argument.py", "cli/training/test_result_import.py",
         "cli/laptop/test_commands.py", "cli/training/test_seeds.py", "cli/training/test_experiments.py",
-        "cli/test_manual.py",
+        "cli/test_manual.py", "cli/work/test_policy_names.py",
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
         "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
         "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",

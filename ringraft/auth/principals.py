@@ -75,6 +75,11 @@ class Principal:
             raise Problem("forbidden", f"this credential belongs to node {self.node_id} and cannot act for {node_id}")
 
 
+def principal_name(token: TokenRecord) -> str:
+    """A replacement token has the same principal, so idempotency keys survive a rotation."""
+    return f"{token.role}:{token.node_id or token.name or token.token_id}"
+
+
 NOBODY = Principal("nobody", Role.OPEN)
 ANYBODY = Principal("anybody", Role.ADMIN)
 """The principal of every request when no secret is set. Such a node listens on loopback only."""
@@ -141,9 +146,7 @@ class Credentials:
         assert self._logged is not None
         if record.role == JOIN or not record.is_valid(self._logged.wall_ms()):
             return None
-        # A replacement token has the same principal, so idempotency keys survive a rotation.
-        name = f"{record.role}:{record.node_id or record.name or record.token_id}"
-        return Principal(name, Role(record.role), record.node_id or None)
+        return Principal(principal_name(record), Role(record.role), record.node_id or None)
 
 
 class HostRule:

@@ -11,6 +11,7 @@ Overlap = Literal["skip", "queue", "cancel", "allow"]
 class TypeChanged(TypedDict):
     status: Literal["paused", "resumed"]
     work_type: str
+    warnings: NotRequired[list[str]]
 
 
 class Set(TypedDict):
@@ -31,6 +32,11 @@ class NodeLimit(TypedDict):
     work_type: str
     limit: int
     held: dict[str, int]
+
+
+class NodeLimits(TypedDict):
+    items: list[NodeLimit]
+    warnings: NotRequired[list[str]]
 
 
 class Quarantine(TypedDict):
@@ -64,6 +70,7 @@ class Share(DefaultShare):
 class Shares(TypedDict):
     items: list[Share]
     default: DefaultShare
+    warnings: NotRequired[list[str]]
 
 
 class CampaignCreated(TypedDict):

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import cast
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, cast
 
 from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.work import policy_names as names
 from ringraft.auth.principals import Principal, Role
-from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Checker, Field, Integer, Map, Nullable, Object
 from ringraft.responses.parts import Items
 from ringraft.responses.scheduling import (
     DefaultShare,
     NodeLimit,
+    NodeLimits,
     Quarantine,
     QuarantineLifted,
     Set,
@@ -30,6 +31,7 @@ from ringraft.state.queue.decide.node_limit import NODE_LIMIT_MAX
 from ringraft.state.queue.decide.share import BOUNDS
 from ringraft.state.queue.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR, WEIGHT_DEFAULT, share_of
 from ringraft.state.records import ShareRecord
+from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
 WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
@@ -55,9 +57,9 @@ def _resume(body: Body, _principal: Principal) -> Op:
     return ResumeType(body["work_type"])
 
 
-def _weights(body: Body, _principal: Principal) -> Op:
-    types = {WORK_TYPE_ALIASES.get(name, name): weight for name, weight in body.get("types", {}).items()}
-    return SetWeights(tuple(types.items()), tuple(body.get("configs", {}).items()))
+def _with_warnings(answer: Any, *warnings: Iterable[str]) -> Any:
+    found = [*answer.get("warnings", ()), *(warning for some in warnings for warning in some)]
+    return {**answer, "warnings": found} if found else answer
 
 
 VERBS = {
@@ -66,7 +68,7 @@ VERBS = {
 }
 
 
-SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS), _weights)
+SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS))
 
 
 async def set_weights(call: Call) -> Set:
@@ -77,25 +79,38 @@ async def set_weights(call: Call) -> Set:
     tables = call.node.replica.machine.tables
     stored = {name for of, name in tables.weights if of == "config"}
     changes = variants.by_variant(tables, given, stored)
-    op = SET_WEIGHTS.build({**call.body, "configs": changes}, call.principal)
-    return cast(Set, variants.with_warnings(await commit(call, call.command(SET_WEIGHTS, op), SET_WEIGHTS), changes))
+    types: dict[str, int | None] = {}
+    for name, weight in call.body.get("types", {}).items():
+        if ("type", name) in tables.weights:
+            types[name] = None
+        types[names.work_type_of(tables, name)] = weight
+    op = SetWeights(tuple(types.items()), tuple(changes.items()))
+    answer = variants.with_warnings(await commit(call, call.command(SET_WEIGHTS, op), SET_WEIGHTS), changes)
+    weighted = (name for name, weight in types.items() if weight is not None)
+    return cast(Set, _with_warnings(answer, names.type_warnings(tables, weighted)))
 
 
 async def weights(call: Call) -> Weights:
     """Return all scheduling weights that differ from the default."""
+    tables = call.node.replica.machine.tables
     found: dict[str, dict[str, int]] = {"type": {}, "config": {}}
-    for record in call.node.replica.machine.tables.weights.values():
+    for record in tables.weights.values():
         found[record.of][record.name] = record.weight
     types, configs = (dict(sorted(of.items())) for of in found.values())
-    return variants.with_warnings(Weights(types=types, configs=configs, default=WEIGHT_DEFAULT), configs)
+    answer = variants.with_warnings(Weights(types=types, configs=configs, default=WEIGHT_DEFAULT), configs)
+    return cast(Weights, _with_warnings(answer, names.type_warnings(tables, types)))
 
 
 async def pause_or_resume(call: Call) -> TypeChanged:
     """Pause or resume a work type."""
     assert call.route is not None
-    verb, work_type = VERBS[call.route.path.rpartition("/")[2]], call.params["type"]
+    tables, action = call.node.replica.machine.tables, call.route.path.rpartition("/")[2]
+    work_type = names.work_type_of(tables, call.params["type"])
+    if action == "resume" and work_type not in tables.paused and call.params["type"] in tables.paused:
+        work_type = call.params["type"]
     # The request has no body, so the idempotency key covers the type from the path.
-    return cast(TypeChanged, await commit_verb(call, verb, {"work_type": WORK_TYPE_ALIASES.get(work_type, work_type)}))
+    answer = await commit_verb(call, VERBS[action], {"work_type": work_type})
+    return cast(TypeChanged, _with_warnings(answer, names.type_warnings(tables, tables.paused.keys() & {work_type})))
 
 
 def _type_routes() -> list[Route]:
@@ -158,25 +173,27 @@ LIFT = Object(
 )
 
 
-def _limits(body: Body, _principal: Principal) -> Op:
-    return SetNodeLimits(
-        tuple(
-            (
-                EVERY_NODE if one.get("node_id") is None else one["node_id"].lower(),
-                WORK_TYPE_ALIASES.get(one["work_type"], one["work_type"]),
-                one["limit"],
-            )
-            for one in body["limits"]
-        )
-    )
+SET_LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(LIMITS))
+LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT))
 
 
-def _lift(body: Body, _principal: Principal) -> Op:
-    return LiftQuarantine(WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]), body["config"])
+async def set_limits(call: Call) -> Set:
+    """Set limits on concurrent leases. One that was stored under a name without effect is replaced."""
+    tables = call.node.replica.machine.tables
+    changes: dict[tuple[str, str], int | None] = {}
+    for given in call.body["limits"]:
+        node_id = EVERY_NODE if given.get("node_id") is None else given["node_id"].lower()
+        if (node_id, given["work_type"]) in tables.node_limits:
+            changes[node_id, given["work_type"]] = None
+        changes[node_id, names.work_type_of(tables, given["work_type"])] = given["limit"]
+    op = SetNodeLimits(tuple((*key, limit) for key, limit in changes.items()))
+    answer = await commit(call, call.command(SET_LIMITS, op), SET_LIMITS)
+    return cast(Set, _with_warnings(answer, _limit_warnings(tables, changes.keys() & tables.node_limits.keys())))
 
 
-SET_LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(LIMITS), _limits)
-LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT), _lift)
+def _limit_warnings(tables: Tables, keys: Collection[tuple[str, str]]) -> Iterator[str]:
+    yield from names.node_warnings(tables, (node_id for node_id, _ in keys))
+    yield from names.type_warnings(tables, (work_type for _, work_type in keys))
 
 
 async def lift_quarantine(call: Call) -> QuarantineLifted:
@@ -184,12 +201,12 @@ async def lift_quarantine(call: Call) -> QuarantineLifted:
     given = call.body["config"]
     if not variants.are_variants(call.node.replica.machine.tables, [given]):
         await at_leader(call)
-    variant = variants.scheduled_variant(call.node.replica.machine.tables, given)
-    op = LIFT_ONE.build({**call.body, "config": variant}, call.principal)
+    tables = call.node.replica.machine.tables
+    op = LiftQuarantine(names.work_type_of(tables, call.body["work_type"]), variants.scheduled_variant(tables, given))
     return cast(QuarantineLifted, await commit(call, call.command(LIFT_ONE, op), LIFT_ONE))
 
 
-async def limits(call: Call) -> Items[NodeLimit]:
+async def limits(call: Call) -> NodeLimits:
     """Return every limit on concurrent leases, with the leases that count against it."""
     tables = call.node.replica.machine.tables
     held = tables.indexes.held_types
@@ -204,7 +221,7 @@ async def limits(call: Call) -> Items[NodeLimit]:
         }
         for (name, work_type), record in sorted(tables.node_limits.items())
     ]
-    return {"items": items}
+    return cast(NodeLimits, _with_warnings({"items": items}, _limit_warnings(tables, tables.node_limits)))
 
 
 async def quarantine(call: Call) -> Items[Quarantine]:
@@ -227,7 +244,7 @@ async def quarantine(call: Call) -> Items[Quarantine]:
 
 def _limit_routes() -> list[Route]:
     return [
-        Route("POST", "/work/limits", partial(commit_verb, verb=SET_LIMITS), (Role.ADMIN,),
+        Route("POST", "/work/limits", set_limits, (Role.ADMIN,),
               "Limit the concurrent leases per node and work type", "work",
               answers=[Answer(200, "The number of limits changed.", Set)],
               problems=WRITTEN, writes=True, body=LIMITS,
@@ -235,7 +252,7 @@ def _limit_routes() -> list[Route]:
               doc="Leases are counted in the log, not from what a node reports. A node's own limit overrides the "
                   "limit for all nodes, and 0 keeps the type off the node. Existing leases continue."),
         Route("GET", "/work/limits", limits, (Role.READER,), "List the limits on concurrent leases", "work",
-              answers=[Answer(200, "All limits.", Items[NodeLimit])],
+              answers=[Answer(200, "All limits.", NodeLimits)],
               consistency=Consistency.STALE),
         Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected variants", "work",
               answers=[Answer(200, "Quarantined variants (`is_held`) and suspected ones.", Items[Quarantine])],
@@ -260,7 +277,7 @@ SHARES = Object(
                     {
                         "submitter": Field(
                             NAME,
-                            f"For example `submitter:alice`. `{EVERYBODY}` sets the default for all submitters.",
+                            f"For example `developer:alice`, or `alice`. `{EVERYBODY}` sets the default for all.",
                             required=True,
                         ),
                         "weight": Field(
@@ -283,12 +300,22 @@ SHARES = Object(
 )
 
 
-def _shares(body: Body, _principal: Principal) -> Op:
-    changes = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
-    return SetShares(tuple(changes))
+SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES))
 
 
-SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)
+async def set_shares(call: Call) -> Set:
+    """Set submitters' weights and quotas. One that was stored under a name without effect is replaced."""
+    tables = call.node.replica.machine.tables
+    changes: dict[tuple[str, str], int | None] = {}
+    for given in call.body["shares"]:
+        for part in (part for part in BOUNDS if part in given):
+            if given["submitter"] in tables.shares:
+                changes[given["submitter"], part] = None
+            changes[names.submitter_of(tables, given["submitter"]), part] = given[part]
+    op = SetShares(tuple((*key, value) for key, value in changes.items()))
+    answer = await commit(call, call.command(SET_SHARES, op), SET_SHARES)
+    submitters = (submitter for (submitter, _), value in changes.items() if value is not None)
+    return cast(Set, _with_warnings(answer, names.submitter_warnings(tables, submitters)))
 
 
 async def shares(call: Call) -> Shares:
@@ -312,12 +339,13 @@ async def shares(call: Call) -> Shares:
         "items_max": every.items,
         "leases_max": every.leases,
     }
-    return {"items": items, "default": default}
+    answer: Shares = {"items": items, "default": default}
+    return cast(Shares, _with_warnings(answer, names.submitter_warnings(tables, tables.shares)))
 
 
 def _share_routes() -> list[Route]:
     return [
-        Route("POST", "/work/shares", partial(commit_verb, verb=SET_SHARES), (Role.ADMIN,),
+        Route("POST", "/work/shares", set_shares, (Role.ADMIN,),
               "Set submitters' weights and quotas", "work",
               answers=[Answer(200, "The number of submitters changed.", Set)],
               problems=WRITTEN, writes=True, body=SHARES,

@@ -22,6 +22,7 @@ from ringraft.cli.support.output import (
     render,
     stdout_console,
 )
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.tables import Table, print_table
 from ringraft.cli.support.watch import Body, watchable
 from ringraft.client.subject import Subject
@@ -89,6 +90,7 @@ class Commands:
             if question and not yes:
                 ask_confirmation(question)
             answer = await method(self.subject(target.client), **given)
+            warn(answer.get("warnings", ()))
             render(
                 answer, lambda _: echo_err(message(answer) if callable(message) else message.format_map(given | answer))
             )

@@ -124,6 +124,7 @@ Commands(Items, work).read(
 async def list_items(target: Target, limit: int, quiet: bool, history: bool, **filters: Any) -> None:
     """List work items, oldest first.
 
+    If they exceed the limit at a prompt, the running items come first, then the waiting and the last finished ones.
     TRY shows the attempts made so far and their maximum. An array, or any group of 50 items or more, is one row with
     counts; --group or another filter lists its items.
 
@@ -136,13 +137,17 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
         filters["state"] = filters["state"].upper()
     params = {name: value for name, value in filters.items() if value}
     reader = Items(target.client)
-    is_overview = not (params or history or quiet or wants_document()) and output_options().has_headings
-    is_overview &= output_options().format is not OutputFormat.CSV
-    groups = await arrays.newest(target.client, limit) if is_overview else []
+    is_table = not (history or quiet or wants_document()) and output_options().has_headings
+    is_table &= output_options().format is not OutputFormat.CSV
+    groups = await arrays.newest(target.client, limit) if is_table and not params else []
     params |= {"arrays": False} if groups else {}
     found: Sequence[items.Item] = await (reader.history if history else reader.all)(limit, **params)
     if "group" in params and "node_id" not in params and not history:
         found = (await _with_archived(target.client, params, found, limit))[:limit]
+    is_cut, shown = len(found) == limit, f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
+    if is_cut and is_table and is_terminal() and not params.keys() & {"state", "group", "node_id"}:
+        found = await _current(reader, params, limit, {group["group"] for group in groups})
+        shown = f"{plural(len(found), 'item')}, with the running ones first"
 
     def for_people(_: object) -> None:
         if found or not groups:
@@ -155,10 +160,20 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
             echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(params['group'])}")
 
     render({"items": found}, for_people)
-    if len(found) == limit:
-        note_limit(f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}")
+    if is_cut:
+        note_limit(shown)
     if len(groups) == limit:
         note_limit(f"the newest {plural(limit, 'group')}")
+
+
+async def _current(reader: Items, params: dict[str, Any], limit: int, array_names: set[str]) -> Sequence[items.Item]:
+    """Return the running items, then the waiting ones, and then those that have finished last."""
+    found: dict[str, items.Item] = {}
+    for state in ("RUNNING", "ASSIGNED", "PENDING", "BLOCKED"):
+        found |= {item["work_id"]: item for item in await reader.all(limit - len(found), state=state, **params)}
+    finished = await reader.history(limit - len(found), work_type=params.get("work_type"))
+    found |= {item["work_id"]: item for item in finished if item["group"] not in array_names}
+    return list(found.values())
 
 
 async def _with_archived(

@@ -84,7 +84,9 @@ async def limits(target: Target, given: tuple[str, ...], node: str | None) -> No
       ringraft work limits --set selfplay=4
       ringraft work limits --set training=1 --node gpu-1
     """
-    render(await Policy(target.client).limits([{"node_id": node, **_limit(word)} for word in given]), LIMITS)
+    found = await Policy(target.client).limits([{"node_id": node, **_limit(word)} for word in given])
+    warn(found.get("warnings", ()))
+    render(found, LIMITS)
 
 
 LIMITS = Rows("items", {
@@ -113,12 +115,14 @@ async def shares(target: Target, submitter: str | None, **parts: str | None) -> 
 
     \b
     Examples:
-      ringraft work shares --set submitter:alice --weight 20 --leases 8
+      ringraft work shares --set alice --weight 20 --leases 8
     """
     given = {name: _number(name, word) for name, word in parts.items() if word is not None}
     if bool(given) != (submitter is not None):
         raise click.UsageError("give --set NAME together with --weight, --items or --leases")
-    render(await Policy(target.client).shares([{"submitter": submitter, **given}] if given else ()), _print_shares)
+    found = await Policy(target.client).shares([{"submitter": submitter, **given}] if given else ())
+    warn(found.get("warnings", ()))
+    render(found, _print_shares)
 
 
 def _print_shares(found: Answer) -> None:

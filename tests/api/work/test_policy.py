@@ -9,6 +9,7 @@ import pytest
 from ringraft.auth.principals import Credentials, Principal, Role
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
 from tests.waiting import LONG_POLL_S, until, woken
+from tests.wording import Naming
 
 ITEM = {"work_type": "selfplay", "work_id": "a"}
 
@@ -145,7 +146,7 @@ async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> 
     async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         change = {"limits": [{"work_type": "gauntlet", "limit": 1}, {"node_id": "W2", "work_type": "sync", "limit": 0}]}
         status, body, _ = await follower.post("/work/limits", change)
-        assert (status, body) == (200, {"status": "set", "count": 2})
+        assert (status, body) == (200, {"status": "set", "count": 2, "warnings": [Naming("w2", "no effect")]})
         await leader.post("/work/add_batch", {"items": [{"work_type": "evaluation"}] * 2 + [{"work_type": "sync"}]})
         assert len((await leader.post("/work/claim", {"node_id": "w2", "max_items": 9}))[1]["items"]) == 1
         _, body, _ = await leader.post("/work/claim", {"node_id": "w2"})
