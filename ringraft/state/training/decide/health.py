@@ -1,6 +1,8 @@
-"""Notes the signs of a training that goes wrong although its items run: unread inputs, divergence, wasted games.
+"""Notes the signs of a training that goes wrong although its items run. ``problems.training`` judges them.
 
-They are kept with the dataset, so they outlive the items and the leader. ``problems.training`` judges them.
+A completed item can show an input that its program did not open, a file of games that the dataset already has, or
+games that no training has used. A failed training can show a divergence or a bad file. All are kept in the dataset's
+``Health``, so they outlive the items and the leader.
 """
 
 from __future__ import annotations
@@ -43,16 +45,16 @@ def after_completion(tables: TrainingTables, records: Records, item: Item, end: 
     if dataset is None or tables.version < HEALTH_SINCE:
         return {}
     result = unpacked_map(end.result)
-    game = None if new.game is None else tables.games.get(new.game[0])
-    current = _version(item) if game is None else game.version
-    health = _with_inputs(tables, health_of(dataset), item, current, result.get("unread_inputs"), end.wall_ms)
+    health = _note_unread_inputs(tables, health_of(dataset), item, result.get("unread_inputs"), end.wall_ms)
     if new.work_type == GAMES and dataset is not before:
         before = before or DatasetRecord(dataset.key, dataset.born)
-        games = dataset.totals.games - before.totals.games
-        health = _with_played(health, _version(item), current, games, _is_repeated(tables, before, result, end))
+        is_repeat = _has_files_already(tables, before, result, end)
+        health = _note_repeat(tables, health, item, is_repeat, dataset.totals.games - before.totals.games)
     elif new.work_type == TRAINING:
-        health = _with_trained(tables, health, dataset, item, result)
-    return _stored(dataset, health)
+        if not wants_more_games(result):
+            health = replace(health, diverged=None, suspects=())
+        health = _note_use_of_games(tables, health, dataset, item, result)
+    return _records_with(dataset, health)
 
 
 def after_failure(
@@ -65,104 +67,133 @@ def after_failure(
     health = health_of(dataset)
     cause = cause or errors.cause_in(error)
     if cause.diverged is not None:
-        health = replace(health, diverged=_found(health.diverged, cause.diverged[:ERROR_CHARS_MAX], item, at.wall_ms))
+        diverged = _seen_again(health.diverged, cause.diverged[:ERROR_CHARS_MAX], item, at.wall_ms)
+        health = replace(health, diverged=diverged)
     elif cause.file is not None:
         name, sha256 = cause.file
         since_ms = min((one.since_wall_ms for one in health.suspects if one.sha256 == sha256), default=at.wall_ms)
         others = (one for one in health.suspects if one.sha256 != sha256)
         suspects = (*others, Suspect(name, sha256, item.spec.work_id, since_ms))
         health = replace(health, suspects=suspects[-SUSPECTS_MAX:])
-    return _stored(dataset, health)
+    return _records_with(dataset, health)
 
 
-def _stored(dataset: DatasetRecord, health: Health) -> dict[RecordId, DatasetRecord]:
+def _records_with(dataset: DatasetRecord, health: Health) -> dict[RecordId, DatasetRecord]:
     if health == health_of(dataset):
         return {}
     return {("dataset", dataset.key): replace(dataset, health=health)}
 
 
-def _version(item: Item) -> int:
+def _version_of(item: Item) -> int:
+    """The version of the game's code that an item ran. 0 for a built-in game."""
     return item.spec.new.game[1] if item.spec.new.game else 0
 
 
-def _found(known: Finding | None, subject: str, item: Item, wall_ms: int) -> Finding:
-    since_ms, count = (wall_ms, 1) if known is None else (known.since_wall_ms, min(COUNT_MAX, known.count + 1))
-    return Finding(subject, item.spec.work_id, since_ms, count, _version(item))
+def _has_current_code(tables: TrainingTables, item: Item) -> bool:
+    """An item of a replaced version may end after items of the new one."""
+    game = item.spec.new.game and tables.games.get(item.spec.new.game[0])
+    return not game or game.version == _version_of(item)
 
 
-def _with_inputs(tables: TrainingTables, health: Health, item: Item, current: int, unread: Any, wall_ms: int) -> Health:
-    """Note which inputs an item's program opened, if its worker checked. Items of a replaced version may end late."""
+def _seen_again(known: Finding | None, subject: str, item: Item, wall_ms: int) -> Finding:
+    """Count one more item with a fault. ``known`` is None for the first."""
+    if known is None:
+        return Finding(subject, item.spec.work_id, wall_ms, 1, _version_of(item))
+    return Finding(subject, item.spec.work_id, known.since_wall_ms, min(COUNT_MAX, known.count + 1), _version_of(item))
+
+
+def _note_unread_inputs(tables: TrainingTables, health: Health, item: Item, unread: Any, wall_ms: int) -> Health:
+    """Add a finding for each input that the program did not open, and end the finding of each that it did.
+
+    ``unread`` is the worker's list of their names, if it has checked.
+    """
     if not isinstance(unread, list) or item.spec.new.game is None:
         return health
-    found, version = {one.subject: one for one in health.unread}, _version(item)
-    inputs = _inputs(item, has_leagues=tables.version >= LEAGUES_SINCE)
-    for name, is_proof in inputs.items():
-        known = found.get(name)
-        if known is not None and known.game_version == current != version:
-            continue
+    game = tables.games.get(item.spec.new.game[0])
+    findings = {finding.subject: finding for finding in health.unread}
+    for name, has_own_file in _inputs(tables, item).items():
+        known = findings.get(name)
+        if known is not None and known.game_version != _version_of(item):
+            if game is not None and known.game_version == game.version:
+                continue  # Older code says nothing about the current code's fault.
+            known = None
         if name in unread:
-            found[name] = _found(known if known and known.game_version == version else None, name, item, wall_ms)
-        elif is_proof:
-            found.pop(name, None)
-    return replace(health, unread=tuple(found[name] for name in sorted(found)))
+            findings[name] = _seen_again(known, name, item, wall_ms)
+        elif has_own_file:
+            findings.pop(name, None)
+    return replace(health, unread=tuple(findings[name] for name in sorted(findings)))
 
 
-def _inputs(item: Item, *, has_leagues: bool) -> dict[str, bool]:
-    """The inputs that an item can have. Each is True if the item has it, as a file that is no other input too."""
+def _inputs(tables: TrainingTables, item: Item) -> dict[str, bool]:
+    """Return whether each input of an item has a file of its own. Only then does an opened file prove that it is read.
+
+    A fixed agent has no file, and a model that plays itself is one file for two inputs.
+    """
     new = item.spec.new
     if new.work_type == TRAINING:
         return {"games": True}
     config = unpacked_map(new.config)
-    names = {"model": "model"} if new.work_type == GAMES else {"candidate": "candidate", "opponent": "opponent"}
-    if new.work_type == GAMES and has_leagues and config.get("opponent") not in (None, config.get("model")):
-        names[LEAGUE_OPPONENT] = "opponent"
-    models = [sha256_of(str(config.get(field)).partition("@")[0]) for field in names.values()]
-    return {name: model is not None and models.count(model) == 1 for name, model in zip(names, models, strict=True)}
+    agents = {"candidate": config.get("candidate"), "opponent": config.get("opponent")}
+    if new.work_type == GAMES:
+        agents = {"model": config.get("model")}
+        if tables.version >= LEAGUES_SINCE and config.get("opponent") not in (None, config.get("model")):
+            agents[LEAGUE_OPPONENT] = config["opponent"]
+    files = {name: sha256_of(str(agent).partition("@")[0]) for name, agent in agents.items()}
+    return {name: file is not None and list(files.values()).count(file) == 1 for name, file in files.items()}
 
 
-def _is_repeated(tables: TrainingTables, dataset: DatasetRecord, result: dict[str, Any], end: End) -> bool:
-    """Whether the dataset already has an item's files. One such file alone may be a config that every item writes."""
+def _has_files_already(tables: TrainingTables, dataset: DatasetRecord, result: dict[str, Any], end: End) -> bool:
+    """Whether the dataset has all files of an item. One such file alone may be a config that every item writes."""
     numbers = range(max(dataset.first_page, dataset.end_page - PAGES_COMPARED), dataset.end_page)
     listed = b"".join(tables.game_pages[dataset.key, number].items for number in numbers)
     return all(sha256 in listed for sha256, _ in data_files(result, unpacked(end.artifacts))[-FILES_COMPARED:])
 
 
-def _with_played(health: Health, version: int, current: int, games: int, is_repeated: bool) -> Health:
-    """Each version of a game is judged by its own items."""
-    if version == current != health.repeats_version:
+def _note_repeat(tables: TrainingTables, health: Health, item: Item, is_repeat: bool, games: int) -> Health:
+    """Note whether a self-play item has repeated an earlier one. The list of recent items is of one version."""
+    version = _version_of(item)
+    if version != health.repeats_version and _has_current_code(tables, item):
         health = replace(health, repeats=b"", repeats_version=version)
-    repeats = (health.repeats + bytes([is_repeated] * (version == health.repeats_version)))[-RECENT_ITEMS:]
-    return replace(health, repeats=repeats, repeated_games=min(TOTAL_MAX, health.repeated_games + games * is_repeated))
+    if version == health.repeats_version:
+        health = replace(health, repeats=(health.repeats + bytes([is_repeat]))[-RECENT_ITEMS:])
+    if is_repeat:
+        health = replace(health, repeated_games=min(TOTAL_MAX, health.repeated_games + games))
+    return health
 
 
-def _with_trained(
+def _note_use_of_games(
     tables: TrainingTables, health: Health, dataset: DatasetRecord, item: Item, result: dict[str, Any]
 ) -> Health:
-    """Count a training's window. One that gave no model has trained on nothing, while older games still leave."""
-    has_trained, window = not wants_more_games(result), fixed_window(item.spec.new)
-    health = replace(health, diverged=None, suspects=()) if has_trained else health
-    # Another's games are not played for this trainer, so it wastes none.
+    """Count the games that a training's window has skipped, and those that it is the first to have.
+
+    A position is a number of games from the dataset's start. Earlier trainings have accounted for all before
+    ``decided``. So the games from there to the window's start stay unused, and the window's games after it are new.
+    """
+    window = fixed_window(item.spec.new)
+    # Another run's games are not played for this trainer, so it wastes none.
     if window is None or window.span.born != dataset.born or dataset.games_from:
         return health
-    first, end = window.span.start.games, window.span.end.games
-    games, share = max(0, window.totals.games), result.get("window_share")
+    start, end, size = window.span.start.games, window.span.end.games, max(0, window.totals.games)
+    share = result.get("window_share")
     if tables.version >= NEW_GAMES_SINCE and isinstance(share, float) and 0 <= share < 1:
-        # The files that have expired, or that a command line cannot hold, are the oldest.
-        first, games = first + games - round(games * share), round(games * share)
+        # The trainer got only the newest files: the others have expired, or did not fit on its command line.
+        start += size - round(size * share)
+        size = round(size * share)
     # The games before the first window of a fork or of an export were played for another run.
-    decided = first if health.decided is None else health.decided
+    decided = start if health.decided is None else health.decided
+    unused, first_new = max(0, start - decided), max(start, decided)
+    if wants_more_games(result):
+        return _with_use(health, GamesUse(unused), decided=first_new)  # It has trained on nothing.
+    used = max(0, end - first_new)
+    if used and window.left_out is not None:
+        rules = rules_for(tables, item.spec.new)
+        used = max(0, used - excluded_games(tables, dataset, first_new, window.span.end.items, rules))
     passes = result.get("passes")
     passes = passes if isinstance(passes, int | float) and 0 <= passes <= PASSES_MAX else 1
-    use = GamesUse(max(0, first - decided))
-    if has_trained:
-        used = max(0, end - max(first, decided))
-        if used and window.left_out is not None:
-            rules = rules_for(tables, item.spec.new)
-            used = max(0, used - excluded_games(tables, dataset, max(first, decided), window.span.end.items, rules))
-        use = GamesUse(use.unused, used, min(TOTAL_MAX, round(games * passes)))
-    return replace(
-        health,
-        decided=max(decided, end if has_trained else first),
-        total_use=GamesUse.of((health.total_use, use))[:],
-        recent_use=(*health.recent_use, use[:])[-RECENT_TRAININGS:] if any(use) else health.recent_use,
-    )
+    return _with_use(health, GamesUse(unused, used, min(TOTAL_MAX, round(size * passes))), decided=max(decided, end))
+
+
+def _with_use(health: Health, use: GamesUse, *, decided: int) -> Health:
+    """The state stores plain tuples."""
+    recent = (*health.recent_use, use[:])[-RECENT_TRAININGS:] if any(use) else health.recent_use
+    return replace(health, decided=decided, total_use=GamesUse.of((health.total_use, use))[:], recent_use=recent)
