@@ -62,8 +62,8 @@ def check(tables: Tables, key: str, name: str, config: Json) -> None:
         for setting in differing([old, new])
     )
     fix = f"give no settings to get those of the group, or {OTHER_NAME}"
-    if old.get("version") != new.get("version"):
-        fix = f"the game's code has changed since, so {OTHER_NAME}"
+    if recipe.restore:
+        fix = f"the game's code has changed since, so {OTHER_NAME}, or go back to it: {recipe.restore}"
     raise Problem("conflict", f"{key} would not be in the group of {loop.key}: {differences}; {fix}")
 
 

@@ -357,6 +357,7 @@ def _fixed_settings() -> str:
 
 
 ID_ARGUMENT = click.argument("plan_id", metavar=RUN_FORM, callback=_check_run, shell_complete=completion.configs)
+OTHER_IDS = click.argument("others", nargs=-1, metavar=f"[{RUN_FORM}]…", shell_complete=completion.configs)
 ABOUT = f"""Train a run: self-play, training and a gate, in a loop.
 
 {ABOUT_RUNS}
@@ -412,7 +413,7 @@ async def status(target: Target, plan_id: str, selection: Selection) -> None:
 
 @loop.command(help=plans.cancel_help(KIND))
 @ID_ARGUMENT
-@click.argument("others", nargs=-1, metavar=f"[{RUN_FORM}]…", shell_complete=completion.configs)
+@OTHER_IDS
 @selecting()
 @cluster_command
 async def cancel(target: Target, plan_id: str, others: tuple[str, ...], selection: Selection) -> int:
@@ -433,12 +434,19 @@ async def pause(target: Target, plan_id: str, selection: Selection) -> int:
 
 
 @loop.command(
-    help=with_examples("Continue a paused or failed loop, with its newest code.", f"loop resume {EXAMPLE_RUN}")
+    help=with_examples(
+        "Continue a paused or failed loop, with its newest code.\n\n"
+        "A loop that has failed or paused itself goes on only if you name it, and not with an --all option.",
+        f"loop resume {EXAMPLE_RUN}",
+    )
 )
 @ID_ARGUMENT
+@OTHER_IDS
 @selecting()
 @cluster_command
-async def resume(target: Target, plan_id: str, selection: Selection) -> int:
+async def resume(target: Target, plan_id: str, others: tuple[str, ...], selection: Selection) -> int:
+    if others:
+        return await several_loops.steer(target.client, several_loops.RESUME, selection, plan_id, *others)
     return await _steer(target.client, several_loops.RESUME, selection, plan_id, lambda title, _: f"{title} is running")
 
 

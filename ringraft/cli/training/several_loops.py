@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from ringraft.base.outcomes import answer_text, first_few
@@ -37,6 +38,7 @@ PAUSE_PER_LOOP_S = 0.1
 """Each further loop delays the polls of ``--wait`` by this, so that many loops send no flood of requests."""
 NOTE_DEADLINE_S = 3.0
 SEED_EXISTS = "each existed already, and keeps its settings and its length; --all-seeds continues ended runs"
+SEED_UNFINISHED = "each has an unfinished loop, which goes on as it is; continue it once that has ended"
 ADDING_NEEDS_UPGRADE = "adding seeds to a group needs release 0.7 on the voters; upgrade them"
 
 Row = dict[str, Any]
@@ -77,12 +79,9 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
     """Start a loop for each run of the selection, and return the exit code.
 
     ``--seeds`` leaves the runs that have had a loop as they are, so that it can be repeated, also with a higher number.
-    The added runs get the settings of the first one.
+    The added runs get the settings of the first one. ``--all-seeds`` leaves the runs whose loop is unfinished.
     """
-    earlier: dict[RunKey, Report] = {}
-    if selection.takes_seeds:
-        read = _selected if selection.all_seeds else _covered
-        earlier = await read(client, selection, argument_of(body), consistency="linearizable")
+    earlier = await _loops_of_seeds(client, selection, argument_of(body)) if selection.takes_seeds else {}
     requests = await selection.requests(client, body, earlier)
     rows: list[Row] = []
     errors: list[ClientError] = []
@@ -92,9 +91,9 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
             # The state stays unknown if the command is interrupted during the request.
             row: Row = {"variant": run.variant, "run": run.run, "id": None, "state": "unknown", "error": None}
             rows.append(row)
-            if selection.seeds and run in earlier:
+            if run in earlier and (selection.seeds or _is_unfinished(earlier[run]["state"])):
                 row |= {"id": earlier[run]["id"], "state": earlier[run]["state"]}
-                warnings[run.run] = [SEED_EXISTS]
+                warnings[run.run] = [SEED_EXISTS if selection.seeds else SEED_UNFINISHED]
                 continue
             try:
                 started = await Loops(client).start(request)
@@ -167,25 +166,50 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
     """Apply the action to each selected loop that needs it, and return the exit code.
 
     ``names`` are runs, or without a selector also ids of loops. An unknown one raises before any loop is changed.
+    A selector resumes no loop that has failed or paused itself, because its user may not have seen why.
     """
     loops: list[Report] = []
     for name in names:
         if selection.is_several:
-            loops += (await _selected(client, selection, parse_run(name), consistency="linearizable")).values()
+            loops += await _selected(client, selection, parse_run(name), consistency="linearizable")
         else:
             loops.append(await Loops(client).status(name, consistency="linearizable"))
-    return await _steer_each(client, action, _current_by_run(loops))
+    loops = list({loop["id"]: loop for loop in loops if loop.get("config")}.values())
+    due = [loop for loop in loops if action.applies_to(loop["state"])]
+    stopped = [loop for loop in due if action is RESUME and selection.is_several and _has_stopped_itself(loop)]
+    if stopped:
+        lines = [f"{loop['config']} stays {loop['state']}: {loop.get('why') or loop['error']}" for loop in stopped]
+        warn(lines)
+        echo_err(f"to go on all the same: ringraft loop resume {' '.join(loop['id'] for loop in stopped)}")
+    rows, errors = await _steer_each(client, action, loops, [loop for loop in due if loop not in stopped])
+    columns: dict[str, Cell] = {"ID": "id", "!RUN": "run", "STATE": "state", "!CHANGED": "is_changed"}
+    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
+    if errors:
+        return _exit_code(errors, len(due) - len(stopped))
+    if action is not CANCEL and not any(row["is_changed"] or _is_unfinished(row["state"]) for row in rows):
+        fix = "resume the failed ones by name" if stopped else "start others with ringraft loop start"
+        raise CommandFailed(ExitCode.ERROR, f"all of these loops have ended; {fix}")
+    return ExitCode.ERROR if any(row["error"] for row in rows) else ExitCode.OK
 
 
-async def _steer_each(client: Client, action: Action, loops: Mapping[RunKey, Report]) -> int:
+def _has_stopped_itself(loop: Report) -> bool:
+    """A user's pause has no ``why``."""
+    return loop["state"] == "failed" or (loop["state"] == "paused" and bool(loop.get("why")))
+
+
+async def _steer_each(
+    client: Client, action: Action, loops: Sequence[Report], due: Sequence[Report]
+) -> tuple[list[Row], list[ClientError]]:
+    """Send the action to the ``due`` loops. Returns a row for each of ``loops``, and the failed requests' errors."""
     rows: list[Row] = []
     errors: list[ClientError] = []
     warnings: dict[str, Sequence[str]] = {}
-    for run, loop in loops.items():
+    for loop in loops:
+        run = _run_of(loop)
         row: Row = {"variant": run.variant, "run": run.run, "id": loop["id"], "state": loop["state"]}
         row |= {"is_changed": False, "error": None}
         rows.append(row)
-        if not action.applies_to(loop["state"]):
+        if loop not in due:
             continue
         try:
             answer = await action.send(Loops(client), loop["id"])
@@ -199,13 +223,7 @@ async def _steer_each(client: Client, action: Action, loops: Mapping[RunKey, Rep
             if error.outcome == "unknown":
                 row |= {"state": "unknown", "is_changed": None}
     _warn_once(warnings)
-    columns: dict[str, Cell] = {"ID": "id", "!RUN": "run", "STATE": "state", "!CHANGED": "is_changed"}
-    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
-    if errors:
-        return _exit_code(errors, sum(action.applies_to(loop["state"]) for loop in loops.values()))
-    if action is not CANCEL and not any(row["is_changed"] or _is_unfinished(row["state"]) for row in rows):
-        raise CommandFailed(ExitCode.ERROR, "all of these loops have ended; start others with ringraft loop start")
-    return ExitCode.ERROR if any(row["error"] for row in rows) else ExitCode.OK
+    return rows, errors
 
 
 def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
@@ -217,7 +235,7 @@ def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
 async def show(client: Client, kind: Kind, selection: Selection, argument: RunKey) -> None:
     """Print a row and the problems of each selected loop. A document has each one's whole status."""
     reports, rows = [], []
-    for loop in (await _selected(client, selection, argument)).values():
+    for loop in await _selected(client, selection, argument):
         report = await plans.with_problems(client, kind, await Loops(client).status(loop["id"]))
         reports.append(report)
         rows.append({**report, "verdict": None if wants_document() else await _verdict(client, kind, report)})
@@ -237,14 +255,16 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
     """Say on stderr which loops a selector would have added to a command on one run. A failed request is ignored."""
     if config is None:
         return
-    own_run = RunKey.parse(config)
-    selection, argument = Selection.widest(own_run)
+    selection, argument = Selection.widest(RunKey.of(config))
     with suppress(ClientError):
-        loops = _current_by_run(await Loops(client, deadline_s=NOTE_DEADLINE_S).all(1))
+        loops = _current(await Loops(client, deadline_s=NOTE_DEADLINE_S).all(1))
         siblings = [
-            f"{run.run} ({loop['state']})"
-            for run, loop in loops.items()
-            if run != own_run and selection.covers(argument, run) and action.applies_to(loop["state"])
+            f"{loop['config']} ({loop['state']})"
+            for loop in loops
+            if loop["config"] != config
+            and selection.covers(argument, _run_of(loop))
+            and action.applies_to(loop["state"])
+            and not (action is RESUME and _has_stopped_itself(loop))
         ]
         if siblings:
             words = [action.command, selection.words(argument), *map(shlex.quote, action.arguments)]
@@ -254,31 +274,40 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
 
 async def _selected(
     client: Client, selection: Selection, argument: RunKey, *, consistency: str | None = None
-) -> dict[RunKey, Report]:
-    """Return the current loop of each run in the selection. Raises CommandFailed if there is none."""
-    loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
-    selected = {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
+) -> list[Report]:
+    """Return the current loops of the selected runs. Raises CommandFailed if there is none."""
+    loops = _current(await Loops(client).all(LOOPS_READ, consistency=consistency))
+    selected = [loop for loop in loops if selection.covers(argument, _run_of(loop))]
     if not selected:
-        unfinished = [run.run for run, loop in loops.items() if _is_unfinished(loop["state"])]
+        unfinished = [loop["config"] for loop in loops if _is_unfinished(loop["state"])]
         hint = f"the unfinished loops are of {first_few(unfinished)}" if unfinished else "see ringraft loop list"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{selection.words(argument)} selects no loop; {hint}")
-    selection.check_variants(argument, selected)
+    selection.check_variants(argument, map(_run_of, selected))
     return selected
 
 
-async def _covered(
-    client: Client, selection: Selection, argument: RunKey, *, consistency: str | None = None
-) -> dict[RunKey, Report]:
-    """Return the current loop of each run in the selection, which may have none."""
-    loops = _current_by_run(await Loops(client).all(LOOPS_READ, consistency=consistency))
-    return {run: loop for run, loop in loops.items() if selection.covers(argument, run)}
+async def _loops_of_seeds(client: Client, selection: Selection, argument: RunKey) -> dict[RunKey, Report]:
+    """Return a current loop of each selected seed that has had one. Raises CommandFailed."""
+    if selection.all_seeds:
+        loops = await _selected(client, selection, argument, consistency="linearizable")
+    else:
+        loops = _current(await Loops(client).all(LOOPS_READ, consistency="linearizable"))
+    return {_run_of(loop): loop for loop in loops if selection.covers(argument, _run_of(loop))}
 
 
-def _current_by_run(loops: Iterable[Report]) -> dict[RunKey, Report]:
-    """Return each run's unfinished loop, or else its newest, in the order of the runs' names."""
-    with_run = [loop for loop in loops if loop.get("config")]
-    with_run.sort(key=lambda loop: (loop["config"], _is_unfinished(loop["state"]), loop["created_at"]))
-    return {RunKey.parse(loop["config"]): loop for loop in with_run}
+def _current(loops: Iterable[Report]) -> list[Report]:
+    """Return each run's unfinished loops, or else its newest, in the order of the runs' names."""
+    by_run: dict[str, list[Report]] = {}
+    for loop in sorted((loop for loop in loops if loop.get("config")), key=itemgetter("config", "created_at")):
+        by_run.setdefault(loop["config"], []).append(loop)
+    current = []
+    for own in by_run.values():
+        current += [loop for loop in own if _is_unfinished(loop["state"])] or own[-1:]
+    return current
+
+
+def _run_of(loop: Report) -> RunKey:
+    return RunKey.of(loop["config"])
 
 
 def _failure(error: ClientError) -> Row:

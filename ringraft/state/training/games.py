@@ -64,6 +64,12 @@ def versions_of(tables: TrainingTables, name: str) -> tuple[GameRecord, ...]:
     return () if game is None else (*(history.kept if history else ()), game)
 
 
+def code_number(tables: TrainingTables, key: str, version: int) -> int:
+    """Return the lowest kept version of a run's game with the same code. A reverted change has a new version."""
+    bundles = {game.version: game.bundle for game in versions_of(tables, registered_name(tables, key))}
+    return min((other for other, bundle in bundles.items() if bundle == bundles.get(version)), default=version)
+
+
 def loops_of(tables: TrainingTables, name: str) -> list[str]:
     """The ids of a game's unfinished loops, which follow its current version."""
     unfinished = (loop for loop in tables.loops.values() if not loop.has_ended)

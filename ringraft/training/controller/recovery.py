@@ -24,7 +24,7 @@ from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
-from ringraft.state.training.games import versions_of
+from ringraft.state.training.games import code_number, versions_of
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.planners.loop import Loop
@@ -99,7 +99,8 @@ def _settings_before(loop: LoopRecord, later: Sequence[RunChange]) -> dict[str, 
 def _versions(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> tuple[int, int] | None:
     """Return the game's current version and the one that trained the generation, if they differ."""
     current = loops.game_version(tables, loop)
-    return None if target.game_version in (0, current) else (current, target.game_version)
+    is_same = code_number(tables, loop.key, target.game_version) in (0, code_number(tables, loop.key, current))
+    return None if is_same else (current, target.game_version)
 
 
 def _why_not_restored(tables: Tables, loop: LoopRecord, number: int) -> str | None:

@@ -288,12 +288,15 @@ def _advice_on_seeds(*groups: Group) -> str:
     numbers = [seed_number(entry.row["name"]) or 0 for group in groups for entry in group.entries]
     stems = [without_seed(group.entries[0].row["name"]) for group in groups]
     are_named_alike = all(group.name == stem for group, stem in zip(groups, stems, strict=True))
-    if not are_named_alike or max(numbers) >= SEEDS_MAX:
+    recipes = [group.entries[0].recipe for group in groups]
+    can_repeat = len({recipe.restore for recipe in recipes}) == 1 and not any(recipe.changes for recipe in recipes)
+    if not (are_named_alike and can_repeat) or max(numbers) >= SEEDS_MAX:
         return "More seeds narrow the interval."
     variant = RunKey.parse(groups[0].entries[0].row["config"]).variant
     seeds = min(max(numbers) + SEEDS_ADDED, SEEDS_MAX)
     commands = " and ".join(f"`ringraft loop start {RunKey.join(variant, stem)} --seeds {seeds}`" for stem in stems)
-    return f"More seeds narrow the interval: {commands} add some."
+    first = f"after `{recipes[0].restore}`, " if recipes[0].restore else ""
+    return f"More seeds narrow the interval: {first}{commands} add some."
 
 
 def _doubt_from_matches(top: Group, rival: Group, ratings: Ratings) -> str | None:
@@ -348,7 +351,7 @@ def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
         sentences.append(f"Too few rated runs for the verdict: {', '.join(untested)}.")
     if any(result.entry.row["state"] == "running" for group in tested for result in group.results):
         sentences.append("Some runs are still training, and among many looks some verdicts are wrong.")
-    if len({tuple(group.entries[0].recipe.versions) for group in tested}) > 1:
+    if len({tuple(group.entries[0].recipe.code) for group in tested}) > 1:
         sentences.append("The groups ran different versions of the code, which must not differ in rules or matches.")
     _, doubt = _unequal_matches(tested)
     return [*sentences, doubt] if doubt else sentences

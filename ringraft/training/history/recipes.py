@@ -16,6 +16,7 @@ from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChan
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations
 from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.games import code_number
 from ringraft.training.history.experiments import learning_settings, params_of
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.seeds import derived_seed
@@ -57,8 +58,12 @@ class Recipe:
     """The first one that the run has trained itself, or will."""
     versions: Sequence[int]
     """Those of the game's code that have trained its generations, in order. A built-in game has none."""
+    code: Sequence[int] = ()
+    """The same, where versions with equal code have one number (``code_number``)."""
+    restore: str | None = None
+    """The command that makes its first code the game's current one again, if that differs."""
     settings: Json = field(default_factory=dict)
-    """With the starting point and the first version. Empty if no loop of the run is on record."""
+    """With the starting point and the first code. Empty if no loop of the run is on record."""
     params: Json = field(default_factory=dict)
     changes: Sequence[Change] = ()
     """Those that came after its first generation."""
@@ -76,8 +81,8 @@ class Recipe:
     def view(self) -> Json:
         """Return its values by name. A parameter is named like ``params.visits``."""
         values = changes.named_params(self.params) | self.settings
-        if self.versions:
-            values["version"] = ",".join(map(str, self.versions))
+        if self.code:
+            values["version"] = ",".join(map(str, self.code))
         if self.changes:
             values["changed"] = "; ".join(change.text for change in self.changes)
         return values
@@ -92,8 +97,9 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
     recorded = [(changes.first_with(tables, key, change), change) for change in changes.changes_of(tables, key)]
     numbers = {first_number, last_number, *(number for number, _ in recorded)}
     versions = _versions(tables, key, sorted(number for number in numbers if first_number <= number <= last_number))
+    code = list(dict.fromkeys(code_number(tables, key, version) for version in versions))
     if loop is None:
-        return Recipe(first_number, versions)
+        return Recipe(first_number, versions, code)
     # A running loop is about to train with the changes that none of its generations has yet.
     is_open = until is None and loop.state == ACTIVE
     too_late = [change for number, change in recorded if number > max(first_number, last_number) and not is_open]
@@ -104,11 +110,15 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
         settings |= _starting_point(tables, key, settings_of(first_loop).model, first)
         settings |= deleted_sources(tables, loop)
     on_the_way = (
-        _change(number, change) for number, change in recorded if number > first_number and change not in too_late
+        _change(tables, key, number, change)
+        for number, change in recorded
+        if number > first_number and change not in too_late
     )
     return Recipe(
         first_generation=first_number,
         versions=versions,
+        code=code,
+        restore=_restore_command(tables, key, code[0]) if code else None,
         settings=settings,
         params={**game.params, **config["params"]},
         changes=[change for change in on_the_way if change.differences or change.versions],
@@ -122,7 +132,7 @@ def planned_recipe(tables: Tables, key: str, config: Json, game: Description, fo
     settings = learning_settings(config, OF_RECIPE) | _starting_point(tables, key, config.get("model"), None)
     if fork_point:
         settings["from"] = fork_point
-    return Recipe(1, (), settings, {**game.params, **params_of(config)}, config=config)
+    return Recipe(1, (), settings=settings, params={**game.params, **params_of(config)}, config=config)
 
 
 def deleted_sources(tables: Tables, loop: LoopRecord) -> Json:
@@ -146,6 +156,13 @@ def _first_trained(tables: Tables, key: str) -> GenerationRecord | None:
 def _versions(tables: Tables, key: str, numbers: Sequence[int]) -> list[int]:
     records = (generations.generation(tables, key, number) for number in numbers)
     return list(dict.fromkeys(record.game_version for record in records if record and record.game_version))
+
+
+def _restore_command(tables: Tables, key: str, code: int) -> str | None:
+    game = game_of_variant(tables, key)
+    if game is None or code_number(tables, key, game.version) == code:
+        return None
+    return f"ringraft game restore {game.name} {code}"
 
 
 def _config_before(loop: LoopRecord, later: Sequence[RunChange]) -> Json:
@@ -173,15 +190,16 @@ def _starting_point(
     if dataset := tables.datasets.get(key):
         start["imported_items"] = sum(items for _, items in dataset.imports)
     if first is not None:
-        start["version"] = first.game_version
+        start["version"] = code_number(tables, key, first.game_version)
     elif game := game_of_variant(tables, key):
-        start["version"] = game.version
+        start["version"] = code_number(tables, key, game.version)
     return {name: value for name, value in start.items() if value}
 
 
-def _change(generation: int, change: RunChange) -> Change:
+def _change(tables: Tables, key: str, generation: int, change: RunChange) -> Change:
     differences = [difference for difference in changes.differences_in(change) if difference.name not in OF_LENGTH]
-    return Change(generation, change.wall_ms, differences, change.versions)
+    old, new = (code_number(tables, key, version) for version in change.versions or (0, 0))
+    return Change(generation, change.wall_ms, differences, None if old == new else (old, new))
 
 
 def seed_of(loop: LoopRecord) -> int | None:

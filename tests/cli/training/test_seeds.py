@@ -2,11 +2,18 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 
 from ringraft.cli.training import several_loops
 from ringraft.client import plans
+from ringraft.state.commands import FailLoop, StopLoop
+from ringraft.state.model import Command, Done
+from ringraft.state.records import StopCause
+from ringraft.state.training.loops import revision_of
+from ringraft.state.training.protection import stop_cause
+from tests.api.finishing import archive, control
 from tests.api.training.seeded_runs import open_lab
 from tests.wording import Naming
 
@@ -173,3 +180,64 @@ async def test_voters_of_release_0_6_start_seeds_but_cannot_add_any(lab, monkeyp
     await states(lab, "start", "toy:a", "--seeds", "2", *SMALL)
     code, stdout, _ = await lab.loop("start", "toy:a", "--seeds", "3")
     assert code != 0 and "needs release 0.7" in stdout
+
+
+def unfinished(lab):
+    return sorted(loop.key for loop in lab.tables.loops.values() if not loop.has_ended)
+
+
+async def test_a_seed_that_still_runs_gets_no_second_loop(lab):
+    await states(lab, "start", "toy:a", "--seeds", "2", *SMALL)
+    await control(lab.api.node)
+    await lab.loop("cancel", "toy:a-seed1")
+    await archive(lab.api.node)
+    assert [*(await states(lab, "start", "toy:a", "--all-seeds", *SMALL)).values()] == ["started", "running"]
+    assert unfinished(lab) == ["toy_2p:a-seed1", "toy_2p:a-seed2"]
+
+
+async def test_a_selection_has_every_unfinished_loop_of_a_run(lab):
+    for _ in range(2):
+        await lab.post("/loop/start", board_type="toy", name="a", generations=5)
+    await control(lab.api.node)
+    for command, state in (("status", "running"), ("pause", "paused"), ("cancel", "cancelled")):
+        rows = json.loads((await lab.loop(command, "toy", "--all-runs", "--json"))[1])["items"]
+        assert [row["state"] for row in rows] == [state] * 2
+    assert not unfinished(lab)
+
+
+async def test_only_a_command_that_names_a_loop_overrules_its_own_stop(lab):
+    await states(lab, "start", "toy:a", "--seeds", "3", "endless=true")
+    fallen, failed, _ = sorted(lab.tables.loops.values(), key=lambda loop: loop.key)
+    stop = StopLoop(fallen.loop_id, revision_of(lab.tables, fallen.key, fallen), StopCause.COLLAPSE, "it has collapsed")
+    failure = FailLoop(failed.loop_id, revision_of(lab.tables, failed.key, failed), "it has crashed", "", "")
+    for op in (stop, failure):
+        assert isinstance(lab.api.node.cluster.append(Command(op)), Done)
+    await lab.loop("pause", "toy", "--all-runs")
+    code, stdout, stderr = await lab.loop("resume", "toy", "--all-runs", "--json")
+    assert (code, [row["state"] for row in json.loads(stdout)["items"]]) == (0, ["paused", "failed", "running"])
+    assert stop_cause(lab.tables.loops[fallen.loop_id]) is StopCause.COLLAPSE
+    assert stderr == Naming(fallen.key, "collapsed", failed.key)
+    advised = stderr.rpartition("ringraft loop ")[2].split()
+    assert await states(lab, *advised) == {fallen.key: "running", failed.key: "running"}
+
+
+async def test_a_reverted_change_of_the_code_is_no_change(lab):
+    await states(lab, "start", "toy:a", "--seeds", "1", *SMALL)
+    await lab.work()
+    await lab.add(agents="[random]", players="[2, 3]", train='{command: [learn, "{files_list}", "{model}"]}')
+    await lab.add(agents="[random]", players="[2, 3]")
+    assert lab.tables.games["toy"].version == 3
+    assert [*(await states(lab, "start", "toy:a", "--seeds", "2")).values()] == ["done", "started"]
+    await lab.work()
+    assert await group_runs(lab) == {"a": 2}
+
+
+async def test_the_advice_to_add_seeds_works_after_a_new_version(lab):
+    await lab.train_seeds("a", [500, 600], params={"rate": 1})
+    await lab.train_seeds("b", [510, 610], params={"rate": 2})
+    await lab.add(agents="[random]", players="[2, 3]", train='{command: [learn, "{files_list}", "{model}"]}')
+    advised = re.findall("`ringraft ((?:game|loop) .*?)`", (await lab.compare())[1]["detail"])
+    for command in advised:
+        code, _, stderr = await lab.run(*command.split())
+        assert code == 0, stderr
+    assert {key.partition(":")[2][0] for key in unfinished(lab)} == {"a", "b"}
