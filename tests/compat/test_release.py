@@ -37,6 +37,7 @@ CHANGING = (
     "/models/hex8_2p/nodes",
     "/models/nim_2p/nodes",
     "/models/nim_2p:endless/nodes",
+    "/models/nim_2p:heir/nodes",
     "/work/shares/items/0/items",
     *(f"/datasets/hex8_2p:sealed/expired/{name}" for name in ("items", "games", "rows", "files", "bytes")),
 )
