@@ -17,6 +17,8 @@ RUN /opt/ringraft/bin/pip install --no-cache-dir --no-index --no-deps --no-build
 
 FROM docker.io/library/python:3.12-slim
 COPY --from=build /opt/ringraft /opt/ringraft
+# For pools in Kubernetes. It supports servers that are one minor version older or newer.
+COPY --from=registry.k8s.io/kubectl:v1.34.2 /bin/kubectl /usr/local/bin/kubectl
 RUN useradd --system --home-dir /var/lib/ringraft --create-home ringraft
 USER ringraft
 WORKDIR /var/lib/ringraft

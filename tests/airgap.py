@@ -1,7 +1,7 @@
 """Keeps tests away from real providers, where a mistake would cost money.
 
 In this process, the providers' addresses are replaced by one on loopback. A node in another process has no key except a
-stand-in's, which the product sends to no real provider. ``sandbox.py`` hides the machine's Slurm.
+stand-in's, which the product sends to no real provider. ``sandbox.py`` hides the machine's Slurm and Kubernetes.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Each pytest process enters a sandbox before it imports a test:
 
 - a new temporary directory, and a new home directory to work in, so that no host list, context or secret is found;
-- an environment without the variables of ringraft, AWS, Slurm and SSH;
+- an environment without the variables of ringraft, AWS, Slurm, Kubernetes and SSH;
 - as root, a private mount namespace, in which tests mount and name namespaces without a trace on the machine.
 
 Control groups have no private form. They are read-only unless pytest runs with ``--host``.
@@ -23,12 +23,15 @@ from pathlib import Path
 import pytest
 
 from chaos.live.object_store import find_weed
+from chaos.providers import control_plane
 from ringraft.config import SYSTEM_DIRECTORY, default_files, isolated_environment
 from ringraft.worker.files.scratch import remove_tree
 
 ROOT = Path(__file__).resolve().parents[1]
 PRIVATE = {"/run": ("netns", "sshd", "mount"), "/opt": ("ringraft*",)}
 """Directories in which root's tests create entries, with the patterns of those entries."""
+HIDDEN_VARIABLES = ("SLURM_", "SSH_", "KUBE")
+"""Without its variables and its home, kubectl knows neither a kubeconfig nor a service account."""
 READ_ONLY = ("/etc", "/var/lib")
 CLONE_NEWNS = 0x20000
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_PRIVATE = 1, 32, 1 << 12, 1 << 14, 1 << 18
@@ -67,15 +70,15 @@ def entered(*, may_change_host: bool) -> Iterator[None]:
 
 
 def _environment(top: Path) -> dict[str, str]:
-    found = {
-        name: value for name, value in isolated_environment(home).items() if not name.startswith(("SLURM_", "SSH_"))
-    }
+    found = {name: value for name, value in isolated_environment(home).items() if not name.startswith(HIDDEN_VARIABLES)}
     # Slurm's commands find an empty configuration in place of the machine's own.
     found |= {"TMPDIR": str(top), "PYTHONPATH": str(ROOT), "SLURM_CONF": os.devnull}
     found.setdefault("PATH", os.defpath)
-    # Two things in the user's home directory are tools: the S3 server, and the address of the package index.
+    # These things in the user's home directory are tools: the S3 server, Kubernetes, and the package index's address.
     if not shutil.which("weed") and (weed := find_weed()):
         found["PATH"] += f"{os.pathsep}{Path(weed).parent}"
+    if control_plane.INSTALLED.is_dir():
+        found["PATH"] = f"{found['PATH']}{os.pathsep}{control_plane.INSTALLED}"
     user_config = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
     for path in (user_config / "pip/pip.conf", os.path.expanduser("~/.pip/pip.conf")):
         if os.path.isfile(path):

@@ -98,6 +98,7 @@ PARTS = {
     "fleet": ("fleet",),
     "jobs": ("games", "run", "training", "worker"),
     "machines": ("node", "pools", "relay", "release", "integration/test_pool_providers.py"),
+    "kubernetes": ("pools/kubernetes",),
     "gpus": ("integration/test_rented_gpus.py",),
     "schedules": ("properties",),
     "simulator": ("chaos/test_sim_long.py",),

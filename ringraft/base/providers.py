@@ -24,4 +24,7 @@ PAID: Final = {
 }
 """By the name in pool.yaml and in ``scaling.credentials``."""
 SLURM: Final = "slurm"
-PROVIDERS: Final = (*PAID, SLURM)
+KUBERNETES: Final = "kubernetes"
+PROVIDERS: Final = (*PAID, SLURM, KUBERNETES)
+WITH_IMAGE: Final = (*PAID, KUBERNETES)
+"""Their machines are containers of the pool's ``image``."""

@@ -4,14 +4,15 @@ Another account's list lacks the machine too, and its id may be another machine'
 fingerprints of its account. A key with none of them is of that account if it sees, or has paid for, any machine that
 the account has rented.
 
-A fingerprint stands for the key's user at Vast.ai, for the key at RunPod, and for the user and the controller in Slurm.
+A fingerprint stands for the key's user at Vast.ai, for the key at RunPod, for the user and the controller in Slurm,
+and for the namespace in Kubernetes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from ringraft.base.providers import SLURM
+from ringraft.base.providers import KUBERNETES, SLURM
 from ringraft.pools.providers.base import Account, Machine
 from ringraft.state.pools.machines import machines_of
 from ringraft.state.records import MachineRecord
@@ -72,10 +73,14 @@ def doubt(provider: str, count: int) -> str:
     machines = f"{count} machine{'s' * (count != 1)}"
     if provider == SLURM:
         return f"it reaches another Slurm, or is another user there, than the voter that submitted {machines}"
+    if provider == KUBERNETES:
+        return f"it reaches another Kubernetes cluster or namespace than the voter that created {machines}"
     return f"its key is not known to be of the {provider} account that rented {machines}"
 
 
 def way_out(provider: str) -> str:
     if provider == SLURM:
         return "let every voter reach the first Slurm as the first user"
+    if provider == KUBERNETES:
+        return "let every voter's kubectl reach the first namespace"
     return "give every voter a key of the first account"

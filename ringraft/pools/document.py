@@ -15,9 +15,10 @@ from ringraft import gpu_models
 from ringraft.base import schema
 from ringraft.base.as_typed import coerce
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
-from ringraft.base.providers import PAID, PROVIDERS
+from ringraft.base.providers import KUBERNETES, PAID, PROVIDERS, WITH_IMAGE
 from ringraft.base.schema import Fault, Field, escape
 from ringraft.pools.images import image_warnings
+from ringraft.pools.providers.pod_overlay import chooses_nodes
 from ringraft.pools.providers.spec import FIELDS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
 from ringraft.settings.strict_yaml import parse_yaml
@@ -155,11 +156,17 @@ def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
 def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
     """What is allowed in a valid pool.yaml, and probably not meant."""
     provider = pool["provider"]
-    for name in (*PROVIDERS, *(() if provider in PAID else ("image", "disk_gb", "cuda"))):
-        if name in pool and name != provider:
+    users = {name: (name,) for name in PROVIDERS} | {"image": WITH_IMAGE, "disk_gb": (*PAID,), "cuda": (*PAID,)}
+    for name, providers in users.items():
+        if name in pool and provider not in providers:
             yield f"{name} is not used with provider {provider}"
-    if provider in PAID:
+    if provider in WITH_IMAGE:
         yield from image_warnings(spec_of(pool))
+    if provider == KUBERNETES and "gpu" in pool and not chooses_nodes(spec_of(pool).options.get("pod", {})):
+        yield (
+            f"Kubernetes gives a Pod any GPU, whatever gpu says; unless all are of the model {pool['gpu']}, "
+            "choose the nodes with kubernetes.pod.spec.nodeSelector"
+        )
     if provider in PAID and "budget" not in pool:
         most = pool["machines_max"] * pool["price_max_per_hour"] * 24
         yield f"there is no budget, so the pool may spend up to {dollars(most)} a day without end"
@@ -190,7 +197,9 @@ def pool_of(order: PoolOrder) -> Pool:
     spec = spec_of(pool)
     if gpu_models.is_other_vendor(spec.gpu):
         worker["capabilities"].setdefault("gpus", [gpu_models.with_memory({"name": spec.gpu})] * spec.gpu_count)
-    own = (spec.image, spec.disk_gb) if spec.provider in PAID else spec.options
+    own: object = (spec.image, spec.disk_gb) if spec.provider in PAID else spec.options
+    if spec.provider == KUBERNETES:
+        own = (spec.image, spec.options)
     setup = json.dumps([spec.gpu, spec.gpu_count, own, worker], sort_keys=True, default=repr)
     return Pool(
         pool["name"],

@@ -65,6 +65,8 @@ GANG_MS: Final = 600_000
 PROOF_MS: Final = 600_000
 """A machine has proved that it works when it completes an item, or is busy this long after it joined."""
 
+STUCK_MS: Final = 120_000
+"""The provider gets this long to start a machine in spite of a fault that it reports, such as a failed pull."""
 SILENT_MS: Final = 300_000
 """A machine whose host the provider has lost is given back when its worker, too, has been away for this long."""
 
@@ -295,10 +297,15 @@ class _Round:
         name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
         if node is not None and node.is_worker:
             return None if self._owed_gpus(machine) else MoveMachine(name, RUNNING)
+        if entry is not None and entry.phase is Phase.ENDING and entry.detail:
+            return failure(self._tables, machine, entry.detail, most=BAD_HOSTS_MAX, avoid_ms=0)
         if entry is not None and entry.phase is Phase.QUEUED and machine.state != BOOTING:
             return MoveMachine(name, QUEUED) if machine.state == REQUESTED else None
         if entry is not None and machine.state != BOOTING:
             return MoveMachine(name, BOOTING)
+        if entry is not None and entry.phase is Phase.STARTING and entry.is_stuck:
+            if self._is_overdue(machine.changed_wall_ms, min(STUCK_MS, self._pool.boot_timeout_ms)):
+                return failure(self._tables, machine, entry.detail, avoid_ms=0)
         if machine.state == BOOTING and self._is_overdue(machine.changed_wall_ms):
             why = f"it did not join within boot_timeout_s ({self._pool.boot_timeout_ms / 1000:g} s)"
             return self._failed(machine, f"{why}; check the image, and that it can reach the voters' addresses")

@@ -24,8 +24,8 @@ def start_of(pool: Pool, token: JoinToken, price_per_hour: float, end_command: s
     lost_after_s = max(LOST_AFTER_S_MIN, pool.setting("orphan_s") or LOST_AFTER_S)
     text = token.encode()
     command = start_command(text, settings, lost_after_s=lost_after_s, lost_command=end_command or None)
-    avoided = (*pool.avoid_hosts, *avoided)
-    return Start(command, (text, token.credential), tuple(name for name in avoided if " " not in name))
+    avoided = tuple(name for name in (*pool.avoid_hosts, *avoided) if " " not in name)
+    return Start(command, (text, token.credential), avoided, pool.avoid_hosts, lost_after_s)
 
 
 def length_fault(pool: Pool, target: JoinTarget, end_command: str) -> str:

@@ -28,6 +28,7 @@ TESTED_ELSEWHERE = {
     "docs/reference/earlier-orchestrator.md": "tests/fleet/test_rolling.py",
     "docs/how-to/rent-gpus.md": "tests/docs/test_renting.py",
     "docs/how-to/slurm.md": "tests/integration/test_pool_providers.py",
+    "docs/how-to/kubernetes.md": "tests/pools/kubernetes/test_control_plane.py",
     "docs/how-to/join-a-machine.md": "tests/node/enrolment/test_joining.py",
     "docs/tutorials/game.md": "tests/docs/test_training_pages.py",
     "docs/how-to/train.md": "tests/docs/test_training_pages.py",

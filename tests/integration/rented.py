@@ -11,6 +11,13 @@ from tests.waiting import eventually
 
 WAIT_S = 600
 WORKER = {"allow_code": True, "slots": 1, "memory_percent_max": None}
+RESUMABLE = """\
+saved="$RINGRAFT_CHECKPOINT_DIR/saved"
+if [ -e "$saved" ]; then echo "resumed with $(cat "$saved")"; exit; fi
+trap 'sleep 1; echo "the state at the warning" > "$saved"; exit 143' TERM
+echo started
+while :; do sleep 0.2; done
+"""
 
 
 class Pools(Loops):

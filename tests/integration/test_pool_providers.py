@@ -7,17 +7,10 @@ import pytest
 from chaos.providers.market import Fault
 from chaos.providers.server import stand_in
 from tests.integration.cluster import files_containing
-from tests.integration.rented import WORKER, Rented, cluster_of, provider_of, wait_for
+from tests.integration.rented import RESUMABLE, WORKER, Rented, cluster_of, provider_of, wait_for
 from tests.pools.providers.slurm_site import slurm_site
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1500)]
-
-RESUMABLE = """\
-saved="$RINGRAFT_CHECKPOINT_DIR/saved"
-if [ -e "$saved" ]; then echo "resumed with $(cat "$saved")"; exit; fi
-trap 'sleep 1; echo "the state at the warning" > "$saved"; exit 143' TERM
-while :; do sleep 0.2; done
-"""
 
 
 @pytest.fixture(scope="module")

@@ -63,6 +63,7 @@ class Market:
     """The deletions that went to another account, where the id may be another machine's."""
     first_phase: Phase = Phase.STARTING
     is_stuck: bool = False
+    detail: str = ""
     stock: list[Offer] = field(
         default_factory=lambda: [
             Offer(f"o{n}", "RTX 4090", 1, round(0.3 + n / 100, 2), f"h{n}", 4, 32, 24) for n in range(30)
@@ -155,7 +156,8 @@ class Access:
             shown = [one for one in shown if one.owner == self.owner]
             page = shown[len(found) : len(found) + PAGE]
             found += [
-                Machine(one.id, one.label, one.phase, one.price, one.host, is_stuck=market.is_stuck) for one in page
+                Machine(one.id, one.label, one.phase, one.price, one.host, market.detail, market.is_stuck)
+                for one in page
             ]
             if len(page) < PAGE:
                 break

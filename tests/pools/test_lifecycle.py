@@ -493,3 +493,22 @@ async def test_machines_of_an_older_pool_yaml_are_named_until_they_are_drained(w
     world.done(ops.DrainNode(old.node_id))
     await world.until(lambda: world.states() == ["running"] and old.node_id not in world.tables.machines, 90)
     assert not outdated() and "WORK_RELEASED" not in dict(world.events)
+
+
+@simulated
+async def test_machines_that_cannot_start_go_before_the_boot_timeout_and_pause_the_pool_with_the_reason(world):
+    world.market.is_stuck, world.market.detail, world.boot_s = True, "ImagePullBackOff", 10_000
+    world.add_pool(boot_timeout_s=1800)
+    world.add()
+    assert await world.until(lambda: world.verdict() and world.verdict().code == "paused", 500) > 3 * 120
+    assert (world.verdict().detail, world.tables.pools["cheap"].avoided) == (Naming("ImagePullBackOff"), ())
+
+
+@simulated
+async def test_a_machine_that_is_preempted_while_it_starts_keeps_the_reason_and_its_host_is_not_avoided(world):
+    world.market.first_phase, world.market.detail = Phase.ENDING, "PreemptionByScheduler"
+    world.add_pool()
+    world.add()
+    await world.until(lambda: world.tables.pools["cheap"].ended, 60)
+    pool = world.tables.pools["cheap"]
+    assert (pool.ended[0].why, pool.avoided) == ("PreemptionByScheduler", ())

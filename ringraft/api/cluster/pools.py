@@ -15,20 +15,22 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.providers import PAID
+from ringraft.base.providers import KUBERNETES, PAID
 from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
 from ringraft.duties.pools import Pools
 from ringraft.gpu_models import is_other_vendor
 from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
 from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
-from ringraft.pools.providers.spec import FIELDS, SSH
+from ringraft.pools.providers.spec import FIELDS, PLACE
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.pools import Offer, Offers, Pool, PoolAccess, PoolChanged, PoolSet
 from ringraft.state.commands import ControlPool, SetPool
 from ringraft.state.records import PAUSED, PoolOrder, PoolRecord
 
 OFFERS_SHOWN = 20
+KUBERNETES_SINCE = 12
+"""A leader of an earlier command version could serve no pool while one of them names this provider."""
 ACCESS_S = 3.5
 """The time for one voter's check. It fits the time that a voter waits for another."""
 NAMED = {"name": Field(ID, "The pool's name.")}
@@ -66,6 +68,10 @@ def _order(call: Call) -> PoolOrder:
 
 async def add(call: Call) -> PoolSet:
     """Add or change a pool."""
+    if call.body["provider"] == KUBERNETES and call.node.replica.machine.tables.version < KUBERNETES_SINCE:
+        raise Problem(
+            "upgrading", "provider kubernetes works once every voter is upgraded; see `ringraft node members`"
+        )
     op = SetPool(call.body["name"], _order(call), call.principal.name)
     done: PoolSet = await commit(call, call.command(SET, op), SET)
     warnings = list(document.warnings(call.body))
@@ -133,8 +139,8 @@ async def _obstacles(call: Call, order: PoolOrder, provider: Provider) -> list[s
 async def access(call: Call) -> Items[PoolAccess]:
     """Check that voters can use a pool's provider. Any of them may be the leader tomorrow."""
     if "provider" in call.query:
-        section = {"slurm": {"ssh": call.query["ssh"]}} if "ssh" in call.query else {}
-        order = order_of({"name": call.params["name"], "provider": call.query["provider"], "machines_max": 0} | section)
+        provider, place = call.query["provider"], {name: call.query[name] for name in PLACE if name in call.query}
+        order = order_of({"name": call.params["name"], "provider": provider, "machines_max": 0, provider: place})
     else:
         order = _find(call).order
     found = await _accesses(call, order)
@@ -173,7 +179,7 @@ async def _own_access(call: Call, order: PoolOrder) -> _Access:
 
 async def _access_of(call: Call, node_id: str, order: PoolOrder) -> _Access:
     pool, known = pool_of(order), call.node.replica.machine.tables.pools.get(pool_of(order).name)
-    query = {"provider": pool.spec.provider} | {name: text for name, text in pool.spec.options.items() if name == "ssh"}
+    query = {"provider": pool.spec.provider} | pool.spec.place
     # A voter of an earlier release knows no query.
     query = {} if known is not None and known.order.site == order.site else query
     try:
@@ -243,7 +249,7 @@ def routes() -> list[Route]:
                                        Items[PoolAccess])],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               query={"provider": Field(FIELDS["provider"].type, "Check this provider, for a pool that is not added."),
-                     "ssh": SSH}),
+                     **PLACE}),
         controlled("POST", "/pools/{name}/pause", "Pause a pool",
                    "It rents no more machines. Those that it has go on until they are idle."),
         controlled("POST", "/pools/{name}/resume", "Resume a pool", "Its failures are forgotten."),

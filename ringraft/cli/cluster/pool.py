@@ -34,7 +34,7 @@ file_argument = click.argument("path", metavar="FILE", type=click.Path(path_type
 def pool() -> None:
     """Rent machines while work waits for them.
 
-    A pool.yaml names a provider (vast, runpod or slurm), a GPU and the limits. The setting scaling.credentials
+    A pool.yaml names a provider (vast, runpod, slurm or kubernetes), a GPU and the limits. scaling.credentials
     names the file with the provider's key, and "fleet update --settings-only" copies it to the voters.
 
     \b

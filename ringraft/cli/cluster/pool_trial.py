@@ -17,7 +17,7 @@ from typing import Any, Final
 import click
 
 from ringraft.base import bundle, pool_trial
-from ringraft.base.providers import PAID
+from ringraft.base.providers import WITH_IMAGE
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, log_text
 from ringraft.client import ApiError, Client, ClientError, Queue
@@ -76,7 +76,7 @@ class Trial:
     def __init__(
         self, client: Client, settings: Mapping[str, Any], game: Game | None, limit_s: int, *, any_image: bool
     ) -> None:
-        self._checks_image = settings["provider"] in PAID and not any_image
+        self._checks_image = settings["provider"] in WITH_IMAGE and not any_image
         self._client, self._pools, self._queue = client, Pools(client), Queue(client)
         self._settings, self._game, self._limit_s = settings, game, limit_s
         self._pool = pool_of(order_of(settings))

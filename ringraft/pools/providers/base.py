@@ -106,9 +106,9 @@ class Machine:
     """What the provider bills, with the disk. It can differ from the offer. None if the provider does not say."""
     host: str = ""
     detail: str = ""
-    """Why it is queued or stopped, for people."""
+    """Why it does not run, for people."""
     is_stuck: bool = False
-    """It is queued or stopped, and none like it will start until a person acts. ``detail`` names the fix."""
+    """It does not run, and probably none like it will until a person acts. ``detail`` names the fix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,11 @@ class Start:
     secrets: tuple[str, ...] = field(default=(), repr=False)
     """The parts of ``command`` that no message may quote."""
     avoided_hosts: tuple[str, ...] = ()
-    """Where it must not run, for a provider that chooses the host itself. Only Slurm can be told."""
+    """Where it must not run, for a provider that chooses the host itself. RunPod cannot be told."""
+    excluded_hosts: tuple[str, ...] = ()
+    """Those of them that pool.yaml names. The others have only failed lately."""
+    lost_after_s: float = 0.0
+    """How long the machine goes on without its cluster."""
 
 
 @dataclass(frozen=True, slots=True)

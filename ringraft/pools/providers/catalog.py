@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from ringraft.base.providers import PAID, SLURM
+from ringraft.base.providers import KUBERNETES, PAID, SLURM
 from ringraft.pools.providers.base import Provider
+from ringraft.pools.providers.kubernetes.provider import Kubernetes
 from ringraft.pools.providers.rest import Api
 from ringraft.pools.providers.runpod import RunPod
 from ringraft.pools.providers.slurm import Slurm
@@ -23,6 +24,8 @@ def open_provider(spec: Spec, *, credentials: Mapping[str, str], endpoints: Mapp
     name = spec.provider
     if name == SLURM:
         return Slurm(spec)
+    if name == KUBERNETES:
+        return Kubernetes(spec)
     endpoint = endpoints.get(name, ENDPOINTS[name]).rstrip("/")
     api = Api(name, PAID[name].title, endpoint, credentials.get(name), is_real=endpoint == ENDPOINTS[name])
     return CLIENTS[name](spec, api)

@@ -30,6 +30,7 @@ from ringraft.pools.providers.base import (
     fingerprint,
     quoted,
 )
+from ringraft.pools.providers.programs import NotDone
 from ringraft.pools.providers.spec import WARNING_S, Spec, time_limit_s
 from ringraft.state.gpu_names import is_named
 
@@ -152,7 +153,7 @@ class Slurm:
         ]
         try:
             said = await self._run(*words, script=self._script(start), secrets=start.secrets)
-        except slurm_commands.NotDone as error:
+        except NotDone as error:
             return NotMade(error)
         except ProviderError as error:
             return Unknown(error)

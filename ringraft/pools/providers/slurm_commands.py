@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import os
 import re
 import shlex
-import signal
-import tempfile
 from collections.abc import Sequence
 from typing import Final
 
 from ringraft.config import inherited_environment
 from ringraft.pools.providers.base import Cause, ProviderError, quoted
+from ringraft.pools.providers.programs import NotDone, run_program
 
 COMMAND_TIMEOUT_S = 28.0
 """Two commands fit in the time of one call."""
@@ -50,10 +46,6 @@ _REFUSED: Final = re.compile(
 )
 
 
-class NotDone(ProviderError):
-    """It is certain that the command changed nothing."""
-
-
 async def run(
     words: Sequence[str], ssh: str | None, *, script: str = "", secrets: Sequence[str] = (), program: str = ""
 ) -> str:
@@ -67,30 +59,14 @@ async def run(
         words = ["ssh", *SSH_OPTIONS, "--", f"ssh://{ssh.removeprefix('ssh://')}", f"echo {OUTPUT_MARK}; {remote}"]
     inherited = inherited_environment()
     environment = {name: value for name, value in inherited.items() if name in PASSED_VARIABLES}
-    pipe = asyncio.subprocess.PIPE
     try:
-        # Not a pipe, because uvloop raises on a write to one whose reader has already exited.
-        with tempfile.TemporaryFile() as given:
-            given.write(script.encode())
-            given.seek(0)
-            process = await asyncio.create_subprocess_exec(
-                *words, stdin=given, stdout=pipe, stderr=pipe, env=environment, cwd="/", start_new_session=True
-            )
-    except OSError as error:
-        raise _not_installed(words[0], ssh, error.strerror) from None
-    try:
-        async with asyncio.timeout(COMMAND_TIMEOUT_S):
-            raw = await process.communicate()
+        code, output, errors = await run_program(words, script, environment, COMMAND_TIMEOUT_S)
     except TimeoutError:
         raise _no_answer(program, ssh, f"it did not end within {COMMAND_TIMEOUT_S:g} s") from None
-    finally:
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            await process.wait()
-    output, errors = (part.decode("utf-8", "replace") for part in raw)
-    if process.returncode:
-        raise _failure(program, ssh, process.returncode, errors or output, secrets)
+    except OSError as error:
+        raise _not_installed(words[0], ssh, error.strerror) from None
+    if code:
+        raise _failure(program, ssh, code, errors or output, secrets)
     return f"{output.split(OUTPUT_MARK, 1)[-1]}\n{errors}"
 
 

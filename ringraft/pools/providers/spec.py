@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ringraft.base import schema
-from ringraft.base.providers import PAID, PROVIDERS
+from ringraft.base.providers import KUBERNETES, PAID, PROVIDERS, SLURM, WITH_IMAGE
 from ringraft.base.schema import Fault, Field, shown
+from ringraft.pools.providers.pod_overlay import overlay_faults
 
 DISK_GB: Final = 40
 """Room for a PyTorch environment, checkpoints and a window of games."""
@@ -21,6 +22,8 @@ DOWNLOAD_MBIT_PER_S_MIN: Final = 100
 """On a slower link, an image of several GB takes much of ``boot_timeout_s``."""
 WARNING_S: Final = 120
 """Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
+CPUS_PER_GPU, MEMORY_GB_PER_GPU = 4, 16
+"""What a Pod asks for by default. A Pod without a GPU asks for as much as one with one."""
 OPTIONS_MAX: Final = 64
 TEXT_CHARS_MAX: Final = 1024
 
@@ -36,10 +39,21 @@ _LINE = r"^[^\x00-\x1f\x7f]+$"
 _OPTION = r"^--[a-z][a-z-]*(=[^\x00-\x1f\x7f]*)?$"
 _SLURM_TIME = r"^(\d{1,6}(:\d\d?){0,2}|\d{1,3}-\d\d?(:\d\d?){0,2})$"
 
-SSH: Final = Field(
-    schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
-    "The login node, as `[USER@]HOST[:PORT]`. Without it, sbatch runs on the leader.",
-)
+PLACE: Final = {
+    "ssh": Field(
+        schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
+        "The login node, as `[USER@]HOST[:PORT]`. Without it, sbatch runs on the leader.",
+    ),
+    "context": Field(
+        schema.String(255, 1, _LINE, "a context's name"),
+        "A context in the voters' kubeconfig. Default: the current one, or the voter's service account.",
+    ),
+    "namespace": Field(
+        schema.String(63, 1, r"^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "a namespace's name"),
+        "Where the Pods are created. Default: the context's, or the voter's own.",
+    ),
+}
+"""The fields of the providers' sections that say which list a machine is in."""
 _SLURM: Final = {
     "partition": Field(schema.String(128, 1, r"^[\w.,+-]+$", "a partition's name"), "As for sbatch."),
     "time": Field(
@@ -60,13 +74,33 @@ _SLURM: Final = {
         schema.Array(schema.String(TEXT_CHARS_MAX, 1, _LINE, "one line for the shell"), OPTIONS_MAX),
         "Shell commands that run before the worker, such as module load. The job ends if one fails.",
     ),
-    "ssh": SSH,
+    "ssh": PLACE["ssh"],
 }  # fmt: skip
+_KUBERNETES: Final = {
+    "context": PLACE["context"],
+    "namespace": PLACE["namespace"],
+    "cpus": Field(
+        schema.Number(0.1, 4096),
+        f"The CPUs of one Pod. Default: {CPUS_PER_GPU} for each GPU, and at least that.",
+        fix="write a plain number, such as cpus: 8",
+    ),
+    "memory_gb": Field(
+        schema.Number(0.25, 65_536),
+        f"The GiB of one Pod, with `/dev/shm`. Default: {MEMORY_GB_PER_GPU} for each GPU, and at least that.",
+        fix="write a plain number, such as memory_gb: 32",
+    ),
+    "pod": Field(
+        schema.Map(schema.Anything(), 8),
+        "An overlay with `metadata` and `spec`, which is merged into each Pod.",
+        refers=True,
+        fix="write it as in pod: {spec: {priorityClassName: low}}",
+    ),
+}
 
 FIELDS: Final[Mapping[str, Field]] = {
     "provider": Field(schema.Choice(PROVIDERS), "Where the machines come from.", required=True),
     "gpu": Field(schema.NAME, f"The GPU model, such as RTX 4090. {_IF_PAID}"),
-    "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 for slurm without gpu."),
+    "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 without gpu."),
     "price_max_per_hour": Field(
         schema.Number(0, 10_000, above=True),
         f"The highest price of one machine with its disk, in dollars. {_IF_PAID}",
@@ -74,7 +108,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     ),
     "image": Field(
         schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"),
-        f"A public image with Python 3.11 or newer. Its entrypoint is replaced. {_IF_PAID}",
+        f"An image with Python 3.11 or newer. Its entrypoint is replaced. Required for {', '.join(WITH_IMAGE)}.",
     ),
     "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
     "cuda": Field(
@@ -101,6 +135,7 @@ FIELDS: Final[Mapping[str, Field]] = {
         })
     ),
     "slurm": Field(schema.Object(_SLURM)),
+    "kubernetes": Field(schema.Object(_KUBERNETES)),
 }  # fmt: skip
 """The fields of pool.yaml that providers read. ``spec_faults`` has the rules between them."""
 
@@ -120,9 +155,15 @@ class Spec:
     """The section of pool.yaml that is named after the provider."""
 
     @property
+    def place(self) -> dict[str, str]:
+        """The options that are among ``PLACE``."""
+        return {name: self.options[name] for name in PLACE if name in self.options}
+
+    @property
     def site(self) -> str:
         """Pools of one site share a list of machines. A pool that moved to another would lose sight of its own."""
-        return f"{self.provider} at {self.options['ssh']}" if "ssh" in self.options else self.provider
+        words = {"ssh": "at", "context": "at", "namespace": "in"}
+        return " ".join([self.provider, *(f"{words[name]} {value}" for name, value in self.place.items())])
 
 
 def spec_of(pool: Mapping[str, Any]) -> Spec:
@@ -159,17 +200,19 @@ def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
     provider = pool["provider"]
     if pool.get("gpu_count") == 0 and (provider in PAID or "gpu" in pool):
         yield Fault("/gpu_count", "is 0, but these machines have a GPU; set it to 1 or more")
-    if provider in PAID:
-        examples = {
-            "gpu": "RTX 4090",
-            "price_max_per_hour": "0.45",
-            "image": "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime",
-        }
-        for name, example in examples.items():
-            if name not in pool:
-                yield Fault(f"/{name}", f"is missing, and {provider} needs it; add a line such as {name}: {example}")
-        return
-    slurm = pool.get("slurm", {})
+    examples = {"gpu": "RTX 4090", "price_max_per_hour": "0.45"} if provider in PAID else {}
+    if provider in WITH_IMAGE:
+        examples["image"] = "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime"
+    for name, example in examples.items():
+        if name not in pool:
+            yield Fault(f"/{name}", f"is missing, and {provider} needs it; add a line such as {name}: {example}")
+    if provider == KUBERNETES:
+        yield from overlay_faults(pool.get(KUBERNETES, {}).get("pod", {}))
+    if provider == SLURM:
+        yield from _slurm_faults(pool.get(SLURM, {}))
+
+
+def _slurm_faults(slurm: Mapping[str, Any]) -> Iterator[Fault]:
     if (limit_s := time_limit_s(slurm.get("time", "0"))) and slurm.get("warning_s", 0) >= limit_s:
         yield Fault("/slurm/warning_s", f"is {slurm['warning_s']}, and slurm.time is only {limit_s} s; lower it")
     for index, option in enumerate(slurm.get("options", ())):

@@ -14,7 +14,7 @@ class PoolOrder:
     """A pool as submitted. Money is in millionths of a dollar."""
 
     site: str
-    """The provider, and for Slurm the login node. Pools of one site share a list of machines."""
+    """The provider, with Slurm's login node or Kubernetes' namespace. Pools of one site share a list of machines."""
     machines_max: int
     settings: bytes
     """The packed pool.yaml. The state machine does not read it."""

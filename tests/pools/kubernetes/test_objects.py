@@ -1,0 +1,106 @@
+"""What a pool.yaml makes of a Pod, and which overlays are refused."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from ringraft.pools.document import InvalidPool, order_of, pool_of, read, warnings
+from ringraft.pools.providers.base import Start
+from ringraft.pools.providers.kubernetes.objects import pod_of
+from tests.wording import Naming
+
+POOL = "name: lab\nprovider: kubernetes\nmachines_max: 2\nimage: torch\n"
+
+
+def pool_with(overlay="{}", more=""):
+    return read(f"{POOL}{more}kubernetes:\n  pod: {overlay}\n".encode())
+
+
+def pod_with(overlay="{}", more="", **start):
+    return pod_of(pool_of(order_of(pool_with(overlay, more))).spec, "rr-1-lab-1", Start("true", **start))
+
+
+def test_a_pod_asks_for_its_gpus_cpus_and_memory_and_has_room_in_shared_memory():
+    spec = pod_with(more="gpu: A100\ngpu_count: 2\n")["spec"]
+    [worker] = spec["containers"]
+    assert worker["resources"] == {"limits": {"cpu": "8000m", "memory": "32768Mi", "nvidia.com/gpu": 2}}
+    [shared] = (mount["name"] for mount in worker["volumeMounts"] if mount["mountPath"] == "/dev/shm")
+    assert {"name": shared, "emptyDir": {"medium": "Memory"}} in spec["volumes"]
+    assert (spec["terminationGracePeriodSeconds"], spec["automountServiceAccountToken"]) == (120, False)
+    assert "amd.com/gpu" in pod_with(more="gpu: MI300X\n")["spec"]["containers"][0]["resources"]["limits"]
+
+
+def test_an_overlay_adds_replaces_and_removes():
+    overlay = """
+    metadata: {labels: {kueue.x-k8s.io/queue-name: lab}}
+    spec:
+      securityContext: {runAsUser: null}
+      volumes: [{name: home, hostPath: {path: /scratch}}, {name: data, persistentVolumeClaim: {claimName: data}}]
+      containers:
+        - name: worker
+          volumeMounts: [{name: data, mountPath: /data}]
+          resources: {limits: {nvidia.com/gpu: null, nvidia.com/mig-1g.10gb: 1}}"""
+    pod = pod_with(overlay, "gpu: A100\n")
+    spec, [worker] = pod["spec"], pod["spec"]["containers"]
+    assert list(pod["metadata"]["labels"]) == ["ringraft/cluster", "ringraft/machine", "kueue.x-k8s.io/queue-name"]
+    assert list(spec["securityContext"]) == ["runAsNonRoot", "seccompProfile"]
+    assert [list(volume)[1:] for volume in spec["volumes"]] == [["hostPath"], ["emptyDir"], ["persistentVolumeClaim"]]
+    assert [mount["mountPath"] for mount in worker["volumeMounts"]] == ["/home/ringraft", "/dev/shm", "/data"]
+    assert list(worker["resources"]["limits"]) == ["cpu", "memory", "nvidia.com/mig-1g.10gb"]
+
+
+def test_an_excluded_host_is_left_out_of_each_of_the_overlays_terms_and_only_for_that_pod():
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    terms = [{"matchExpressions": [{"key": key, "operator": "Exists"}]} for key in "ab"]
+    overlay = yaml.safe_dump(
+        {"spec": {"affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": terms}}}}},
+        default_flow_style=True,
+        width=1000,
+    )
+    pod = pod_with(overlay, avoided_hosts=("bad", "slow"), excluded_hosts=("bad",))
+    not_bad = {"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["bad"]}]}
+    assert pod["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"] == [term | not_bad for term in terms]
+    assert pod_with(overlay)["spec"]["affinity"]["nodeAffinity"] == {required: {"nodeSelectorTerms": terms}}
+
+
+@pytest.mark.parametrize(
+    ("overlay", "field"),
+    [
+        ("{kind: Deployment}", "kind"),
+        ("{nodeSelector: {a: b}}", "nodeSelector"),
+        ("{metadata: {name: mine}}", "metadata.name"),
+        ("{metadata: {namespace: other}}", "metadata.namespace"),
+        ("{metadata: {finalizers: [keep]}}", "metadata.finalizers"),
+        ("{metadata: {ownerReferences: []}}", "metadata.ownerReferences"),
+        ("{metadata: {labels: {ringraft/cluster: null}}}", "metadata.labels"),
+        ("{metadata: {labels: {1: a}}}", "metadata.labels"),
+        ("{metadata: {labels: null}}", "metadata.labels"),
+        ("{metadata: null}", "metadata"),
+        ("{spec: {restartPolicy: Always}}", "spec.restartPolicy"),
+        ("{spec: {restartPolicy: null}}", "spec.restartPolicy"),
+        ("{spec: {containers: {name: worker}}}", "spec.containers"),
+        ("{spec: {containers: [{image: other}]}}", "name"),
+        ("{spec: {containers: [{name: second}]}}", "name"),
+        ("{spec: {containers: [{name: worker, command: [sleep]}]}}", "command"),
+        ("{spec: {containers: [{name: worker, env: [{name: RR_START}]}]}}", "env"),
+        ("{spec: {containers: [{name: worker, resources: {limits: {cpu: 1}}}]}}", "kubernetes.cpus"),
+        ("{spec: {volumes: [data]}}", "spec.volumes"),
+        ("{spec: {nodeSelector: {1: a}}}", "spec.nodeSelector"),
+    ],
+)
+def test_an_overlay_that_would_hide_multiply_or_break_a_pod_is_refused(overlay, field):
+    with pytest.raises(InvalidPool) as raised:
+        pool_with(overlay)
+    assert str(raised.value) == Naming("kubernetes.pod", field)
+
+
+def test_the_pool_has_an_image_and_no_price():
+    with pytest.raises(InvalidPool, match="image is missing, and kubernetes needs it"):
+        read(POOL.replace("image: torch\n", "").encode())
+    pool = read(
+        f"{POOL}gpu: A100\nbudget: 5\nkubernetes: {{namespace: lab, context: eks}}".replace("torch", "ubuntu").encode()
+    )
+    assert (order_of(pool).site, order_of(pool).budget_micros) == ("kubernetes at eks in lab", None)
+    assert list(warnings(pool)) == [Naming("no Python"), Naming("A100", "nodeSelector"), Naming("budget")]
+    assert pool_of(order_of(pool)).setup != pool_of(order_of(pool | {"image": "other"})).setup
