@@ -102,9 +102,8 @@ class RunKey:
 
     def stands_for(self, other: RunKey) -> bool:
         """Whether this is the variant of ``other``, perhaps without its board or its players."""
-        return self.variant == other.board_type or (
-            self.without_players in (other.board_type, other.game) and self.players in (None, other.players)
-        )
+        fits = self.without_players in (other.board_type, other.game) and self.players in (None, other.players)
+        return fits or self.variant == other.board_type
 
     @property
     def run(self) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
@@ -184,6 +185,44 @@ def test_only_config_reads_the_environment() -> None:
         if path not in ("ringraft/release/stub.py", "ringraft/fleet/bare/main.py")
         for node in nodes_of(tree)
         if isinstance(node, ast.Attribute) and dotted(node) in ("os.environ", "os.environb", "os.getenv", "os.putenv")
+    ]
+    assert wrong == []
+
+
+RUN_WORDS = re.compile(r"\b(?:variant|class_key|board_type|board|experiment|run|dataset|game)\b")
+KEY_PACKAGES = ("api/games/", "api/training/", "cli/training/", "state/training/", "training/history/")
+
+
+def splits_and_joins_of_runs(tree: ast.AST, *, is_about_runs: bool) -> Iterator[int]:
+    """Yield the lines that use a separator of a run's key on a value that is named like one of its parts.
+
+    In a module that ``is_about_runs``, any use of a colon as a separator counts.
+    """
+    methods = ("partition", "rpartition", "split", "rsplit", "join", "removesuffix")
+    for node in nodes_of(tree):
+        separators: set[object] = set()
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in methods:
+            separators = {one.value for one in (node.func.value, *node.args[:1]) if isinstance(one, ast.Constant)}
+        elif isinstance(node, ast.Compare) and isinstance(node.left, ast.Constant):
+            separators = {node.left.value} & {":"}
+        elif isinstance(node, ast.JoinedStr):
+            shape = "".join(str(part.value) if isinstance(part, ast.Constant) else "{}" for part in node.values)
+            separators = {":"} if re.search(r"{}:{}(?!\n)", shape) else {"_"} if "_{}p" in shape else set()
+        if (":" in separators and is_about_runs) or (
+            separators & {":", ".", "_"} and RUN_WORDS.search(ast.unparse(node))
+        ):
+            yield node.lineno  # type: ignore[attr-defined]
+
+
+def test_only_run_key_splits_or_joins_the_name_of_a_run() -> None:
+    examples = ['key.partition(":")', '":" in key', 'f"{a}:{b}"', 'variant.rpartition("_")', 'f"{game}_{count}p"']
+    for example in examples:
+        assert list(splits_and_joins_of_runs(ast.parse(example), is_about_runs=True)) == [1], example
+    wrong = [
+        f"{path}:{line}"
+        for path, tree in TREES.items()
+        if path != "ringraft/run_key.py"
+        for line in splits_and_joins_of_runs(tree, is_about_runs=any(name in path for name in KEY_PACKAGES))
     ]
     assert wrong == []
 

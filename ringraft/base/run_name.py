@@ -35,10 +35,8 @@ def without_seed(name: str) -> str:
 def group_hint(run: str, all_runs: Iterable[str], next_step: str = "name one of its runs") -> str:
     """Return the end of an error about a missing run, if ``--seeds`` has made runs from its name. Otherwise empty."""
     variant, name = RunKey.split(run)
-    stem = name or UNNAMED
     names = {other.name for other in map(RunKey.of, all_runs) if other.variant == variant}
-    numbers = sorted(number for other in names if (number := seed_number(other)) and without_seed(other) == stem)
-    seeds = [RunKey.join(variant, with_seed(name, number)) for number in numbers]
+    seeds = [RunKey.join(variant, own) for number in range(1, 100) if (own := with_seed(name, number)) in names]
     return f"; that is a group of seeds, so {next_step}: {first_few(seeds)}" if seeds else ""
 
 

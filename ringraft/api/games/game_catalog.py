@@ -60,10 +60,14 @@ def of_config(tables: Tables | None, config: Mapping[str, Any]) -> Description:
     return catalog.named(name)
 
 
+def used_keys(tables: Tables) -> set[str]:
+    """Return the variants and runs that have games or models."""
+    return {*tables.configs, *tables.lineages, *tables.datasets} - {""}
+
+
 def has_runs_without_board(tables: Tables, name: str) -> bool:
     """Whether a game has been trained under its name alone, before it had boards."""
-    keys = [*tables.configs, *tables.lineages, *tables.datasets]
-    keys += [loop.key for loop in tables.loops.values() if not loop.has_ended]
+    keys = used_keys(tables) | {loop.key for loop in tables.loops.values() if not loop.has_ended}
     return any(RunKey.of(key).board_type == name for key in keys)
 
 

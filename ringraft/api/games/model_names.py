@@ -6,7 +6,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog
+from ringraft.api.games import game_catalog, variants
+from ringraft.auth.problems import Problem
+from ringraft.base.outcomes import first_few
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
@@ -20,17 +22,10 @@ from ringraft.training import catalog
 
 _NAMED: Final = re.compile(rf"(?![0-9a-f]{{64}}@)({GENERATION_NAME}|{BEST})(@[1-9][0-9]{{0,5}})?")
 """A model's name, and the simulations that it plays with."""
-KEYS_SHOWN: Final = 5
 
 
 class UnknownModel(Exception):
     """A name stands for no model. The message begins with the name."""
-
-
-def is_known(tables: Tables, key: str) -> bool:
-    """Whether a variant or an experiment has games, models or a loop."""
-    is_used = key in tables.configs or key in tables.lineages or key in tables.datasets
-    return is_used or any(one.key == key for one in tables.loops.values())
 
 
 def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
@@ -40,12 +35,17 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     Another board of its game has its number of players. Without ``variant``, the name of an experiment must be
     unique. Raises UnknownModel if it is not.
     """
-    found = next((key for key in _possible_keys(tables, name, variant) if is_known(tables, key)), None)
+    runs = all_runs(tables)
+    try:
+        keys = _possible_keys(tables, name, variant) if variant else [variants.find(tables, name, variants.Use.READ)]
+    except Problem as problem:
+        raise UnknownModel(problem.detail) from None
+    found = next((key for key in keys if key in runs or variants.is_used(tables, key)), None)
     if found is not None or variant:
         return found
     named = sorted(key for key in {*tables.lineages, *tables.configs} if RunKey.of(key).name == name)
     if len(named) > 1:
-        raise UnknownModel(f"{name} is the name of runs of several games; write one of {', '.join(named[:KEYS_SHOWN])}")
+        raise UnknownModel(f"{name} is the name of runs of several games; write one of {first_few(named)}")
     return named[0] if named else None
 
 
@@ -56,8 +56,7 @@ def _possible_keys(tables: Tables, name: str, variant: str) -> list[str]:
     if share_boards(tables, own, variant):
         own = RunKey.join_players(RunKey.of(own).board_type, players_of(variant))
     on_board = RunKey.join(game_catalog.variant_with_board(tables, game), experiment)
-    keys = (RunKey.join(variant, name) if variant else "", name, on_board, RunKey.join(own, experiment))
-    return [key for key in keys if key]
+    return [key for key in (RunKey.join(variant, name), name, on_board, RunKey.join(own, experiment)) if key]
 
 
 def seeds_hint(tables: Tables, name: str, variant: str) -> str:

@@ -1,8 +1,9 @@
-"""Resolves the names that people type to the key of a variant or an experiment."""
+"""Resolves the names that people type to the key of a variant or a run. ``find`` has the rules."""
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
+from enum import Enum
 from typing import Any, TypeVar, cast
 
 from ringraft.api.games import game_catalog
@@ -15,7 +16,7 @@ from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
 from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.deletions import all_runs
+from ringraft.state.training.deletions import all_runs, is_of_game
 from ringraft.state.training.games import STAGE_TYPES
 
 NAMES_SHOWN = 10
@@ -23,6 +24,14 @@ WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Mapping[str, object])
+
+
+class Use(Enum):
+    """What a request does with the run that it names."""
+
+    READ = "read"
+    CHANGE = "change"
+    CREATE = "create"
 
 
 def find_game(tables: Tables, name: str) -> Description | None:
@@ -34,16 +43,80 @@ def is_variant(tables: Tables, name: str) -> bool:
     return bool(VARIANT.fullmatch(name)) and (name not in tables.games or RunKey(name).board_type in tables.games)
 
 
-def resolved(tables: Tables, given: str) -> str:
-    """The key that ``given`` names. A game's name stands for its default variant. Raises Problem."""
-    name, experiment = RunKey.split(given)
-    if is_variant(tables, name):
-        return RunKey.join(game_catalog.variant_with_board(tables, name), experiment)
-    variant = game_catalog.with_players(tables, {"board_type": name})[1]
-    key = RunKey.join(variant, experiment)
-    if not (is_used(tables, key) or is_used(tables, variant) or (variant and find_game(tables, name))):
-        raise Problem("not_found", game_catalog.why_unknown(tables, name))
+def is_used(tables: Tables, key: str) -> bool:
+    """Whether a variant or a run has games or models."""
+    return key in tables.configs or key in tables.lineages or key in tables.datasets
+
+
+def with_defaults(tables: Tables, given: str) -> str:
+    """Fill in the game's first board and number of players. A stored key stays: earlier releases took any name."""
+    game, name = RunKey.split(given)
+    if is_used(tables, given):
+        return given
+    if is_variant(tables, game):
+        return RunKey.join(game_catalog.variant_with_board(tables, game), name)
+    return RunKey.join(game_catalog.with_players(tables, {"board_type": game})[1], name)
+
+
+def fitting(tables: Tables, given: str, keys: Iterable[str]) -> list[str]:
+    """Return the keys that have all the parts that ``given`` has."""
+    run = RunKey.of(given)
+    game, players = (run.board_type, run.players) if is_variant(tables, run.variant) else (run.variant, None)
+    named = (other for other in map(RunKey.of, keys) if other.name == run.name and players in (None, other.players))
+    return sorted(other.run for other in named if is_of_game(tables, other.run, game))
+
+
+def find(tables: Tables, given: str, use: Use) -> str:
+    """Return the key that ``given`` stands for, which may not exist. Raises Problem if it could mean two runs.
+
+    It is the key ``with_defaults`` if that run exists, is to be created, or has no name. Otherwise it is the only run
+    that fits. For a change, deleted runs fit too, so that a command which is given again cannot reach another run.
+    """
+    key = with_defaults(tables, given)
+    if use is Use.CREATE or key == given or not RunKey.of(key).name or key in (runs := all_runs(tables)):
+        return key
+    deleted = tables.deleted_runs.keys() - runs if use is Use.CHANGE else set()
+    found = fitting(tables, given, runs | deleted)
+    if len(found) > 1 and not deleted.issuperset(found):
+        choices = [f"{run} (deleted)" if run in deleted else run for run in found]
+        raise Problem("not_found", f"{given} could mean {first_few(choices, NAMES_SHOWN)}; write the one that you mean")
+    return found[0] if len(found) == 1 else key
+
+
+def is_of_unknown_game(tables: Tables, given: str, key: str) -> bool:
+    game, variant = RunKey.of(given).variant, RunKey.of(key).variant
+    is_known = is_variant(tables, game) or is_used(tables, key) or is_used(tables, variant)
+    return not (is_known or (variant and find_game(tables, game)))
+
+
+def resolved(tables: Tables, given: str, use: Use) -> str:
+    """Like ``find``, but it also raises Problem for an unknown game."""
+    if is_of_unknown_game(tables, given, key := find(tables, given, use)):
+        raise Problem("not_found", game_catalog.why_unknown(tables, RunKey.of(given).variant))
     return key
+
+
+def variant_of(tables: Tables, given: str, use: Use) -> str:
+    return RunKey.of(resolved(tables, given, use)).variant
+
+
+def used_key(tables: Tables, given: str, use: Use) -> str:
+    """Like ``resolved``, for a variant or a run that has games or models."""
+    if not is_used(tables, key := resolved(tables, given, use)):
+        raise Problem("not_found", f"{key} has no games or models{missing_run_hint(tables, key)}")
+    return key
+
+
+def missing_run_hint(tables: Tables, key: str, for_seeds: str = "name one of its runs") -> str:
+    """Return the end of an error about a missing run, with the runs of its game that may have been meant."""
+    runs, own = all_runs(tables) - {key}, RunKey.of(key)
+    if hint := group_hint(key, runs, for_seeds):
+        return hint
+    others = sorted(run for run in runs if is_of_game(tables, run, own.game))
+    if namesakes := [run for run in others if own.name and RunKey.of(run).name == own.name]:
+        return f"; another variant has a run of that name: write {' or '.join(namesakes[:NAMES_SHOWN])}"
+    others.sort(key=lambda run: RunKey.of(run).variant != own.variant)
+    return f"; its game has the runs {first_few(others, NAMES_SHOWN)}" if others else "; see `ringraft model list`"
 
 
 def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
@@ -94,7 +167,7 @@ def scheduled_variant(tables: Tables, given: str) -> str:
         default = game_catalog.with_players(tables, {"board_type": name})[1]
         if default and any(variant == default for _, variant, *_ in (*tables.classes, *tables.faults)):
             return default
-    return resolved(tables, name)
+    return resolved(tables, name, Use.CREATE)
 
 
 def by_variant(tables: Tables, given: Mapping[str, T | None], stored: Container[str]) -> dict[str, T | None]:
@@ -130,60 +203,3 @@ def with_warnings(answer: A, values: Mapping[str, object]) -> A:
 def are_variants(tables: Tables, names: Iterable[str]) -> bool:
     """Whether no name needs the leader, which alone is sure to know a game that was added a moment ago."""
     return all(is_variant(tables, name) for name in names)
-
-
-def model_key(tables: Tables, given: str) -> str:
-    """Like ``resolved``, but a key that exists stays, because earlier releases took any name. Raises Problem."""
-    return given if is_used(tables, given) else resolved(tables, given)
-
-
-def namesakes(tables: Tables, key: str) -> list[str]:
-    """Return the runs that have the name of the run ``key`` in the other variants of its game."""
-    runs = {*tables.configs, *tables.lineages, *tables.datasets, *(loop.key for loop in tables.loops.values())}
-    own = RunKey.of(key)
-    return sorted(
-        run for run in runs - {key} if own.name == RunKey.of(run).name != "" and own.game == RunKey.of(run).game
-    )
-
-
-def missing_run_hint(tables: Tables, key: str) -> str:
-    """Return the end of an error that names a missing run's seeds, or else its ``namesakes``; empty if it has none."""
-    if hint := group_hint(key, all_runs(tables)):
-        return hint
-    runs = namesakes(tables, key)
-    return f"; another variant has a run of that name: write {' or '.join(runs[:NAMES_SHOWN])}" if runs else ""
-
-
-def key_to_read(tables: Tables, given: str) -> str:
-    """Like ``model_key``, but ``GAME:NAME`` finds the only variant that has such a run. Raises Problem."""
-    key, game = model_key(tables, given), RunKey.of(given).variant
-    if is_used(tables, key) or any(loop.key == key for loop in tables.loops.values()):
-        return key
-    runs = namesakes(tables, key)
-    return runs[0] if len(runs) == 1 and game in (RunKey.of(runs[0]).board_type, RunKey.of(runs[0]).game) else key
-
-
-def is_used(tables: Tables, key: str) -> bool:
-    """Whether a variant or an experiment has games or models."""
-    return key in tables.configs or key in tables.lineages or key in tables.datasets
-
-
-def used_key(tables: Tables, given: str) -> str:
-    """Like ``model_key``, for a variant or an experiment that has games or models. Raises Problem."""
-    key = model_key(tables, given)
-    if not is_used(tables, key):
-        raise Problem("not_found", f"{key} has no games or models{_alternatives(tables, key)}")
-    return key
-
-
-def _alternatives(tables: Tables, key: str) -> str:
-    """The end of an error that says what the variant of an unused key has instead."""
-    if hint := missing_run_hint(tables, key):
-        return hint
-    variant, experiment = RunKey.split(key)
-    used = {*tables.configs, *tables.lineages, *tables.datasets}
-    others = sorted(one for one in used if RunKey.of(one).variant == variant != one)
-    hint = "; its game has no named runs" if experiment else ""
-    if others:
-        hint = f"; its game has the runs {first_few(others, NAMES_SHOWN)}"
-    return hint + ("; leave out the name for the run that has none" if variant in used else "")

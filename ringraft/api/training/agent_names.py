@@ -103,7 +103,7 @@ async def name_agent(call: Call) -> AgentNamed:
         raise Problem("upgrading", "models can be named once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     tables, name = call.node.replica.machine.tables, call.body["name"]
-    key = variants.model_key(tables, call.body["config"])
+    key = variants.resolved(tables, call.body["config"], variants.Use.CHANGE)
     variant = RunKey.of(key).variant
     faults: list[Fault] = []
     config = agent_names.resolved(tables, {"model": call.body["agent"]}, variant)

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from ringraft.api.games import game_catalog, variants
-from ringraft.api.games.variants import NAMES_SHOWN
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
-from ringraft.base.outcomes import first_few
-from ringraft.base.run_name import group_hint
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.run_key import RunKey
 from ringraft.state.records import DatasetRecord
@@ -18,15 +15,14 @@ _is_id = Checker(ID).accepts
 
 
 def key_of(call: Call) -> str:
-    """The key of the dataset that the path names. A game's name stands for its default variant. Raises Problem."""
+    """The key of the dataset that the path names. Raises Problem."""
     tables, given = call.node.replica.machine.tables, call.params["dataset"]
     name, experiment = RunKey.split(given)
     if RunKey.has_name(given) and not _is_id(experiment):
         rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
         raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of a run: {rule}")
-    if given in tables.datasets:
-        return given
-    key = variants.resolved(tables, given)
+    use = variants.Use.READ if call.request.method == "GET" else variants.Use.CHANGE
+    key = variants.resolved(tables, given, variants.Use.CREATE if call.request.path.endswith("/import") else use)
     variant = RunKey.of(key).variant
     game = RunKey.of(name).board_type if variants.is_variant(tables, name) else name
     if key not in tables.datasets and variant not in tables.configs:
@@ -34,9 +30,8 @@ def key_of(call: Call) -> str:
         if found is None:
             raise Problem("not_found", game_catalog.why_unknown(tables, game))
         if found.players and RunKey.of(key).players not in found.players:
-            raise Problem(
-                "not_found", f"{game} is for {' or '.join(map(str, found.players))} players, unlike {variant}"
-            )
+            counts = " or ".join(map(str, found.players))
+            raise Problem("not_found", f"{game} is for {counts} players, unlike {variant}")
     return key
 
 
@@ -47,8 +42,6 @@ def dataset_of(call: Call) -> DatasetRecord:
         raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
     variant, experiment = RunKey.split(key)
     if experiment and key not in tables.datasets:
-        known = sorted(run.name for run in map(RunKey.of, tables.datasets) if run.variant == variant and run.name)
-        hint = f"its named runs are {first_few(known, NAMES_SHOWN)}" if known else "leave the name out"
-        ending = group_hint(key, tables.datasets) or f": {hint}"
+        ending = variants.missing_run_hint(tables, key)
         raise Problem("not_found", f"{variant} has no games under the name {experiment}{ending}")
     return tables.datasets.get(key) or DatasetRecord(key, 0)

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from ringraft.api.files.inventory import Count
 from ringraft.api.files.usage import WAIT_S, Counts, space_view
-from ringraft.api.games import game_catalog, variants
+from ringraft.api.games import variants
 from ringraft.api.server.audit import audit_request
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -19,7 +19,6 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
-from ringraft.base.run_name import group_hint
 from ringraft.base.schema import ID, Array, Boolean, Checker, Field, Object
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
@@ -162,9 +161,7 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
         elif any(key in tables.deleted_runs or deletions.is_being_deleted(tables, key) for key in named):
             already_deleted.append(given)
         else:
-            others = sorted(key for key in living if _is_of_same_game(tables, key, min(named)))
-            hint = f"its game has {first_few(others, variants.NAMES_SHOWN)}" if others else "see ringraft data usage"
-            ending = group_hint(min(named), living, "add --all-seeds, or name some of its runs") or f"; {hint}"
+            ending = variants.missing_run_hint(tables, min(named), "add --all-seeds, or name some of its runs")
             raise Problem("not_found", f"there is no run {given}, so nothing was deleted{ending}")
     return DeleteRuns(tuple(sorted(keys)), by=call.principal.name), already_deleted
 
@@ -192,25 +189,10 @@ def _check_finished(call: Call) -> None:
 def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
     """Return the keys that a name can stand for. A run may have outlived its game or its board."""
     known = deletions.all_runs(tables) | tables.deleted_runs.keys()
-    game, name = RunKey.split(given)
-    if given in known:
-        key = given
-    elif variants.is_variant(tables, game):
-        key = RunKey.join(game_catalog.variant_with_board(tables, game), name)
-    else:
-        key = RunKey.join(game_catalog.with_players(tables, {"board_type": game})[1], name)
-    if not all_variants:
-        return {key}
-    board_type = RunKey.of(game).board_type if variants.is_variant(tables, game) else game
-    namesakes = (other for other in known if RunKey.of(other).name == name)
-    own = {other for other in namesakes if deletions.is_of_game(tables, other, board_type)}
-    if board_type != game:
-        own = {other for other in own if RunKey.of(other).players == RunKey(game).players}
-    return own or {key}
-
-
-def _is_of_same_game(tables: Tables, key: str, other: str) -> bool:
-    return registered_name(tables, key) == registered_name(tables, other)
+    key = given if given in known else variants.with_defaults(tables, given)
+    if all_variants:
+        return set(variants.fitting(tables, given, known)) or {key}
+    return {key if key in known else variants.find(tables, given, variants.Use.CHANGE)}
 
 
 def _resolve_game(call: Call, archived: dict[str, int]) -> tuple[DeleteRuns, list[str]]:
@@ -315,7 +297,8 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
     if len(kept) > KEPT_SHOWN:
         kept = sorted(kept, key=lambda row: -row["bytes"])[:KEPT_SHOWN]
     warnings = [*inventory.warnings, *_backup_warnings(call)]
-    if namesakes := sorted({other for key in runs for other in _namesakes(tables, key, living)}.difference(op.keys)):
+    spellings = (RunKey.join(registered_name(tables, key), RunKey.of(key).name) for key in runs)
+    if namesakes := sorted({key for one in spellings for key in variants.fitting(tables, one, living)} - {*op.keys}):
         warnings.append(f"these runs of the same name stay: {first_few(namesakes, variants.NAMES_SHOWN)}")
     return answer | {
         "runs": [_run_view(tables, key) for key in runs],
@@ -326,11 +309,6 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
         "freed_at": rfc3339(_freed_wall_ms(call, op)) if inventory.freed.files else None,
         "warnings": warnings,
     }
-
-
-def _namesakes(tables: Tables, key: str, living: set[str]) -> list[str]:
-    name = RunKey.of(key).name
-    return [other for other in living if RunKey.of(other).name == name and _is_of_same_game(tables, other, key)]
 
 
 def _run_view(tables: Tables, key: str) -> DeletedRun:

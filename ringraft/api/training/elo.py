@@ -128,13 +128,12 @@ def _selected(call: Call) -> tuple[str | None, str]:
         return None, ""
     tables = call.node.replica.machine.tables
     try:
-        key = variants.resolved(tables, call.query["config"])
+        key = variants.resolved(tables, call.query["config"], variants.Use.READ)
     except Problem as problem:
         raise problem_from_faults([Fault("?config", problem.detail)]) from None
     variant, experiment = RunKey.split(key)
     if experiment and not variants.is_used(tables, key):
-        ending = variants.missing_run_hint(tables, key) or "; see `ringraft model list`"
-        raise problem_from_faults([Fault("?config", f"there is no run {key}{ending}")])
+        raise problem_from_faults([Fault("?config", f"there is no run {key}{variants.missing_run_hint(tables, key)}")])
     return variant, experiment
 
 
@@ -257,7 +256,7 @@ async def workers(call: Call) -> MatchWorkers:
     tables = call.node.replica.machine.tables
     variant = call.query.get("config")
     with contextlib.suppress(Problem):  # The workers that are set aside are listed for an unknown game too.
-        variant = variant and variants.resolved(tables, variant)
+        variant = variant and variants.resolved(tables, variant, variants.Use.READ)
     answer = workers_view(tables, variant)
     if (results := call.node.results) is not None:
         with contextlib.suppress(ArchiveBusy):

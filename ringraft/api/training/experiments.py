@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from ringraft.api.games import game_catalog
+from ringraft.api.games import game_catalog, variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of
@@ -25,7 +25,7 @@ RECENT: Final = 12
 async def compare(call: Call) -> Experiments:
     await call.node.replica.wait_archived()
     tables = call.node.replica.machine.tables
-    variant = setups.variant_of(tables, call.query["config"])
+    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ)
     known = keys_of(tables, variant)
     named = [key for name in call.query.get("names", ()) for key in _keys_of_name(tables, variant, name, known)]
     keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
@@ -57,9 +57,7 @@ async def compare(call: Call) -> Experiments:
 def _keys_of_name(tables: Tables, variant: str, name: str, known: Sequence[str]) -> list[str]:
     """Return the run of that name, or else the runs that ``--seeds`` has made from it. Raises Problem."""
     runs = [key for key in known if without_seed(name_of(key)) == name]
-    if runs and name not in map(name_of, runs):
-        return runs
-    return [setups.key_of_name(tables, variant, name)]
+    return runs if runs and name not in map(name_of, runs) else [setups.key_of_name(tables, variant, name)]
 
 
 def _recent(known: Sequence[str]) -> list[str]:

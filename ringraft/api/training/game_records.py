@@ -24,7 +24,7 @@ NUMBER: Final = Integer(0, INTEGER_MAX)
 
 async def list_records(call: Call) -> GameRecords:
     tables = call.node.replica.machine.tables
-    key = variants.used_key(tables, call.params["config"])
+    key = variants.used_key(tables, call.params["config"], variants.Use.READ)
     numbers = [0, *generations.numbers(tables, key)]
     start = bisect_left(numbers, call.query.get("first", 0))
     end = bisect_left(numbers, call.query.get("last", INTEGER_MAX) + 1)

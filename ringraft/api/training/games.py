@@ -238,7 +238,7 @@ def _board_warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
         )
     if current is None:
         return warnings
-    used = {RunKey.of(key).variant for key in (*tables.configs, *tables.lineages, *tables.datasets)}
+    used = {RunKey.of(key).variant for key in game_catalog.used_keys(tables)}
     for board in (game.on_board(name) for name in game.boards if name in current.boards):
         before = catalog.registered(current, board.board_type)
         names = sorted((before.fixed_params | game.board_params) & before.params.keys() & board.params.keys())

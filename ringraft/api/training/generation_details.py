@@ -38,7 +38,7 @@ PAGE_MAX: Final = 500
 
 async def list_details(call: Call) -> DetailedGenerations:
     tables = call.node.replica.machine.tables
-    key = variants.used_key(tables, call.params["config"])
+    key = variants.used_key(tables, call.params["config"], variants.Use.READ)
     page = await generations.list_generations(call)
     line = await line_of(call, key)
     models = [row["model"] for row in page["items"]]
@@ -90,7 +90,7 @@ def _loop_seed_of(tables: Tables, generation: GenerationRecord) -> int | None:
 
 async def compare(call: Call) -> GenerationsCompared:
     tables = call.node.replica.machine.tables
-    given = RunKey.of(variants.model_key(tables, call.query["config"])).variant if "config" in call.query else ""
+    given = variants.variant_of(tables, call.query["config"], variants.Use.READ) if "config" in call.query else ""
     try:
         first_key, first_number, first_model = model_names.generation(tables, call.query["first"], given)
         second_key, second_number, second_model = model_names.generation(tables, call.query["second"], given)

@@ -49,7 +49,8 @@ VERB = Verb("rollback", Role.DEVELOPER, True, False, Checker(BODY))
 async def list_generations(call: Call) -> Generations:
     """Return a page of generations, oldest first."""
     tables = call.node.replica.machine.tables
-    key, limit = variants.used_key(tables, call.params["config"]), call.query.get("limit", PAGE_DEFAULT)
+    key = variants.used_key(tables, call.params["config"], variants.Use.READ)
+    limit = call.query.get("limit", PAGE_DEFAULT)
     numbers = generations.numbers(tables, key)
     at = bisect_left(numbers, call.query["first"]) if "first" in call.query else max(0, len(numbers) - limit)
     rows = [generation_view(tables, tables.generations[key, number]) for number in numbers[at : at + limit]]
@@ -63,7 +64,7 @@ async def rollback(call: Call) -> RolledBack:
     await at_leader(call, Consistency.LINEARIZABLE)
     await at_leader(call)
     tables, body = call.node.replica.machine.tables, call.body
-    key, is_dry = variants.used_key(tables, call.params["config"]), bool(body.get("dry_run"))
+    key, is_dry = variants.used_key(tables, call.params["config"], variants.Use.CHANGE), bool(body.get("dry_run"))
     op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name, body.get("best", 0))
     target, best = (generations.generation(tables, key, number) for number in (op.to, op.best or op.to))
     warnings = []

@@ -7,13 +7,12 @@ from typing import Final
 from ringraft.api.games import game_catalog, variants
 from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
 from ringraft.auth.problems import Problem
-from ringraft.base.run_name import seed_number, without_seed
 from ringraft.base.schema import Field, String
-from ringraft.run_key import UNNAMED, RunKey
+from ringraft.run_key import RunKey
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import board_of, registered_name
+from ringraft.state.training.boards import registered_name
 from ringraft.training.history.loops import settings_of
 
 _WORD: Final = "[A-Za-z0-9][A-Za-z0-9._-]*"
@@ -29,17 +28,23 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
 
     Any other unknown word is returned, because the archive may know it as an id.
 
-    Programs rely on two older forms. A run's name stands for it without the game. And a bare game stands for the only
-    current loop of all its runs, unless ``is_exact``. Neither holds for a game that has a run without a name.
+    Programs rely on older forms. A game may be in any case, and stands for any of its variants. A run's name stands for
+    it without the game. And a bare game stands for the only current loop of all its runs, unless ``is_exact``. The last
+    two do not hold for a game that has a run without a name.
     """
     word = given.lower()
     if word in tables.loops:
         return word
     records = sorted(tables.loops.values(), key=lambda loop: (loop.created_wall_ms, loop.loop_id))
     run = RunKey.parse(given)
-    of_game = _of_game(tables, records, run)
-    loops = _of_run(tables, of_game, run)
-    has_own_run = bool(loops) or RunKey.has_name(given) or _has_unnamed_run(tables, run)
+    key = variants.find(tables, run.run, variants.Use.READ)
+    game = game_catalog.variant_with_board(tables, run.variant).lower()
+    of_game = [loop for loop in records if game in _game_names(tables, loop)]
+    loops = _current([loop for loop in records if loop.key == key])
+    if not loops and not (run.name and variants.is_used(tables, key)):
+        loops = _current([loop for loop in of_game if loop.experiment == run.name])
+    # A run's games and models outlast the record of its loop.
+    has_own_run = loops or RunKey.has_name(given) or variants.is_used(tables, key)
     if not has_own_run:
         loops = _current([loop for loop in records if loop.experiment.lower() == word])
     digits = word.removeprefix(LOOP_PREFIX)
@@ -53,50 +58,16 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
     if loops:
         return loops[0].loop_id
     if has_own_run or game_catalog.find(tables, given) is not None:
-        runs = list(dict.fromkeys(loop.key for loop in reversed(records)))[:IDS_SHOWN]
-        hint = f"the newest are of {', '.join(runs)}" if runs else "start one with `ringraft loop start`"
-        if seeds := _seeds_of(of_game, run):
-            hint = f"add --all-seeds for its seeds, or name one: {', '.join(seeds[:IDS_SHOWN])}"
-        raise Problem("not_found", f"there is no loop of the run {given}; {hint}")
+        hint = variants.missing_run_hint(tables, key, "add --all-seeds, or name one of its runs")
+        raise Problem("not_found", f"there is no loop of the run {given}{hint}")
     return word
-
-
-def _seeds_of(of_game: list[LoopRecord], run: RunKey) -> list[str]:
-    """Return the runs that ``loop start --seeds`` has made from this one's name."""
-    seeds = (loop for loop in of_game if seed_number(loop.experiment))
-    return sorted({loop.key for loop in seeds if without_seed(loop.experiment) == (run.name or UNNAMED)})
 
 
 def unfinished_runs(tables: Tables, record: LoopRecord) -> list[str]:
     """Return the other runs of a loop's game that have an unfinished loop. A user may have meant one of them."""
-    game = _game_of(tables, record)
-    runs = {loop.key for loop in tables.loops.values() if not loop.has_ended and _game_of(tables, loop) == game}
-    return sorted(runs - {record.key})
-
-
-def _game_of(tables: Tables, record: LoopRecord) -> str:
-    return (
-        registered_name(tables, record.key) if board_of(tables, record.key) else RunKey.of(record.class_key).board_type
-    )
-
-
-def _of_game(tables: Tables, records: list[LoopRecord], run: RunKey) -> list[LoopRecord]:
-    game = game_catalog.variant_with_board(tables, run.variant).lower()
-    return [loop for loop in records if game in _game_names(tables, loop)]
-
-
-def _of_run(tables: Tables, of_game: list[LoopRecord], run: RunKey) -> list[LoopRecord]:
-    """The current loops of the runs that have this name, on the game's default variant if that has any."""
-    named = [loop for loop in of_game if loop.experiment == run.name]
-    _, default_variant = game_catalog.with_players(tables, {"board_type": run.variant})
-    return _current([loop for loop in named if loop.class_key == default_variant] or named)
-
-
-def _has_unnamed_run(tables: Tables, run: RunKey) -> bool:
-    """Whether the game has games or models without a run's name. They outlast the record of their loop."""
-    _, default_variant = game_catalog.with_players(tables, {"board_type": run.variant})
-    keys = (default_variant, game_catalog.variant_with_board(tables, run.variant))
-    return any(variants.is_used(tables, key) for key in keys)
+    game = registered_name(tables, record.key)
+    runs = {loop.key for loop in tables.loops.values() if not loop.has_ended}
+    return sorted(run for run in runs - {record.key} if registered_name(tables, run) == game)
 
 
 def _current(records: list[LoopRecord]) -> list[LoopRecord]:
@@ -106,7 +77,5 @@ def _current(records: list[LoopRecord]) -> list[LoopRecord]:
 
 def _game_names(tables: Tables, record: LoopRecord) -> set[str]:
     """The names of a loop's game, board and variant."""
-    names = {settings_of(record).board_type or record.class_key, record.class_key}
-    if board_of(tables, record.key):
-        names.add(registered_name(tables, record.key))
+    names = (settings_of(record).board_type or record.class_key, record.class_key, registered_name(tables, record.key))
     return {name.lower() for name in names}

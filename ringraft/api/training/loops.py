@@ -140,14 +140,14 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         settings = LoopSettings.of(config)
         if added_seeds.SAME_AS in call.body and name not in tables.loops:
-            added_seeds.check(tables, _key_of(config), call.body[added_seeds.SAME_AS], config)
+            added_seeds.check(tables, self._key(config), call.body[added_seeds.SAME_AS], config)
         if why := why_no_windows(tables):
             if settings.endless or loop.needs_dataset(settings):
                 wanted = f"name, endless, from, games_from, window_games, num_games above {GAMES_MAX} "
                 wanted += f"and a window above {loop.WINDOW_MAX}"
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await self._first_step(call, name, config)
-        key = _key_of(config)
+        key = self._key(config)
         fork, best = branches.fork_of(call, key, config) if settings.forked_from else (None, best_of(tables, key))
         trained = await newest_generation(call, key) if fork is None else fork.generation
         config = config | {"first_generation": trained + 1}
@@ -181,7 +181,7 @@ class Loops(plans.Plans):
         ]
         branched = []
         if added_seeds.SAME_AS not in call.body:
-            branched = branches.warnings(call.node.replica.machine.tables, _key_of(config), call.body)
+            branched = branches.warnings(call.node.replica.machine.tables, self._key(config), call.body)
         sized = self._size_warnings(call, config)
         return super()._warnings(call, config) + idle + sized + branched + safeguards.warnings(call, settings)
 
@@ -420,10 +420,6 @@ def _refuse_board_as_name(request: Body, game: Description) -> None:
     if board and name in game.boards and not RunKey(request["board_type"]).board:
         message = f"is {name}, which is a board; write {RunKey.join_board(own_name, name)} to play on it"
         raise problem_from_faults([Fault("/name", message)])
-
-
-def _key_of(config: Mapping[str, Any]) -> str:
-    return RunKey.join(Game.of(config).description.variant(config), config.get("name", ""))
 
 
 def routes() -> list[Route]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from ringraft.api.games import variants
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body
 from ringraft.api.training import plans, setups
@@ -62,7 +63,7 @@ class Matches(plans.Plans):
     async def _request(self, call: Call) -> Body:
         """Each model plays as it is rated. Parameters in which the experiments differ take the game's defaults."""
         tables = call.node.replica.machine.tables
-        variant = setups.variant_of(tables, call.body["config"])
+        variant = variants.variant_of(tables, call.body["config"], variants.Use.CHANGE)
         if len(set(call.body["names"])) == 1 and "generations" not in call.body:
             raise Problem(
                 "invalid_field", f"/names: has {call.body['names'][0]} twice; name two runs, or two generations"

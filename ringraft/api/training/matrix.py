@@ -28,7 +28,7 @@ async def get_matrix(call: Call) -> Matrix:
     if last < first:
         raise problem_from_faults([Fault("?last", f"is {last}, which is before first ({first}); swap the two")])
     tables = call.node.replica.machine.tables
-    key = variants.used_key(tables, variants.key_to_read(tables, call.query["config"]))
+    key = variants.used_key(tables, call.query["config"], variants.Use.READ)
     line = await line_of(call, key)
     size = call.query.get("size", SIZE_DEFAULT)
     tables = call.node.replica.machine.tables

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.games import lineage_warnings, model_names, variants
+from ringraft.api.games import game_catalog, lineage_warnings, model_names, variants
 from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -49,10 +49,10 @@ PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 async def promote(call: Call) -> Promoted:
     """Promote a model without an evaluation."""
     given = call.body["config"]
-    if not variants.is_variant(call.node.replica.machine.tables, RunKey.of(given).variant):
-        # The game may have been added a moment ago.
+    if variants.with_defaults(call.node.replica.machine.tables, given) != given:
+        # The game or the run may have been added a moment ago.
         await at_leader(call, Consistency.LINEARIZABLE)
-    call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
+    call.body = {**call.body, "config": variants.resolved(call.node.replica.machine.tables, given, variants.Use.CHANGE)}
     if model_names.has_names(call.body):
         await at_leader(call)
         faults: list[Fault] = []
@@ -69,21 +69,17 @@ async def models(call: Call) -> Items[Models]:
     """Return every variant that has games or models."""
     tables = call.node.replica.machine.tables
     shared = _experiments(tables)
-    records = (tables.configs.get(name) or ConfigRecord(name) for name in sorted(_keys(tables)))
+    records = (tables.configs.get(name) or ConfigRecord(name) for name in sorted(game_catalog.used_keys(tables)))
     rows = (_row(call, record, has_experiments=record.class_key in shared) for record in records)
     # A variant whose games were all played by experiments has nothing of its own to show.
     own = ("promotions", "games_at", "trained")
     return {"items": [row for row in rows if row["config"] not in shared or any(map(row.get, own))]}
 
 
-def _keys(tables: Tables) -> set[str]:
-    return {*tables.configs, *tables.lineages, *tables.datasets} - {""}
-
-
 def _experiments(tables: Tables) -> dict[str, list[str]]:
     """The keys of each variant's experiments."""
     found: dict[str, list[str]] = {}
-    for key in sorted(key for key in _keys(tables) if RunKey.of(key).name):
+    for key in sorted(key for key in game_catalog.used_keys(tables) if RunKey.of(key).name):
         found.setdefault(RunKey.of(key).variant, []).append(key)
     return found
 
@@ -91,7 +87,7 @@ def _experiments(tables: Tables) -> dict[str, list[str]]:
 async def model(call: Call) -> Models:
     """Return the models of one variant."""
     tables = call.node.replica.machine.tables
-    name, shared = variants.used_key(tables, call.params["config"]), _experiments(tables)
+    name, shared = variants.used_key(tables, call.params["config"], variants.Use.READ), _experiments(tables)
     found = tables.configs.get(name) or ConfigRecord(name)
     earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)

@@ -127,9 +127,7 @@ class Plans:
 
     def _key(self, config: Mapping[str, Any]) -> str:
         """The run that a plan is started for."""
-        return RunKey.join(
-            Game.of(config, self._kind.default_game).description.variant(config), config.get("name") or ""
-        )
+        return RunKey.join(Game.of(config, self._kind.default_game).description.variant(config), config.get("name"))
 
     async def _request(self, call: Call) -> Body:
         """The fields that the plan is started with. Raises Problem."""

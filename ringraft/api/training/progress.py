@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Sequence
 
 from ringraft.api.games import model_names, variants
@@ -79,9 +78,10 @@ async def newest_generation(call: Call, key: str) -> int:
 
 
 async def progress(call: Call) -> Progress:
-    key, node = call.query["config"], call.node
-    with contextlib.suppress(Problem):
-        key = variants.key_to_read(node.replica.machine.tables, key)
+    given, node = call.query["config"], call.node
+    key = variants.find(node.replica.machine.tables, given, variants.Use.READ)
+    if variants.is_of_unknown_game(node.replica.machine.tables, given, key):
+        key = given
     now_ms = node.clock.wall_ms()
     since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
     since_ms = max(since_ms, deleted_wall_ms(node.replica.machine.tables, key) + 1)
@@ -96,7 +96,7 @@ async def progress(call: Call) -> Progress:
 
 async def generation(call: Call) -> NamedModel:
     tables = call.node.replica.machine.tables
-    variant = RunKey.of(variants.model_key(tables, call.query["config"])).variant if "config" in call.query else ""
+    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ) if "config" in call.query else ""
     try:
         key, number, model = model_names.generation(tables, call.query["name"], variant)
     except model_names.UnknownModel as error:
@@ -124,7 +124,7 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Its run, and the SHA-256 of its model.", NamedModel)],
               doc="Such a name also stands for the hash in requests that start, add or promote something."),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
-              "training", problems=("rate_limited",), consistency=Consistency.STALE,
+              "training", problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. Their origins are as in "
                   "`/models/{config}/generations`, and `losses` are the numbers in a training's result whose names "
                   "contain `loss`. `elo` is the rating "

@@ -11,7 +11,6 @@ from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import setups
 from ringraft.api.training.elo import AGENT, CONFIG, results_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -104,7 +103,7 @@ async def change(call: Call) -> shown.ResultsChanged:
         raise Problem("upgrading", "results can be excluded once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     name, body, tables = call.request.path.rpartition("/")[2], call.body, call.node.replica.machine.tables
-    key, is_excluding = variants.model_key(tables, body["config"]), name == "exclude"
+    key, is_excluding = variants.resolved(tables, body["config"], variants.Use.CHANGE), name == "exclude"
     variant, experiment = RunKey.split(key)
     if experiment and "item" not in body and "agent" not in body:
         fix = f"give its loop's id as item, or give {variant} to {name} the results of all its runs"
@@ -152,7 +151,7 @@ def _view(variant: str, rule: ResultExclusion) -> shown.ResultExclusion:
 
 async def list_exclusions(call: Call) -> Items[shown.ResultExclusion]:
     tables = call.node.replica.machine.tables
-    variant = setups.variant_of(tables, call.query["config"])
+    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ)
     return {"items": [_view(variant, rule) for rule in rules_of(tables, variant)]}
 
 

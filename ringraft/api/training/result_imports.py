@@ -139,7 +139,7 @@ async def import_results(call: Call) -> ResultsImported:
         raise Problem("upgrading", "results can be imported once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     body, tables = call.body, call.node.replica.machine.tables
-    variant = RunKey.of(variants.resolved(tables, body["config"])).variant
+    variant = variants.variant_of(tables, body["config"], variants.Use.CHANGE)
     if not 2 <= (RunKey(variant).players or 0) <= PLAYERS_MAX:
         raise Problem("conflict", f"config is {variant}, but only games of 2 to {PLAYERS_MAX} players are rated")
     rows = _checked(tables, variant, body["results"])

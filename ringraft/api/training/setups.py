@@ -8,33 +8,24 @@ from ringraft.api.games import variants
 from ringraft.api.server.route import Call
 from ringraft.api.work.routes import find_item
 from ringraft.auth.problems import Problem
-from ringraft.base.outcomes import first_few
 from ringraft.base.schema import ID_CHARS_MAX, String, shown
 from ringraft.responses.parts import Json
 from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.training.history import loops
-from ringraft.training.history.experiments import NAMES_SHOWN, keys_of, newest_loop
+from ringraft.training.history.experiments import keys_of, newest_loop
 from ringraft.training.history.lines import Line
 
 EXPERIMENT: Final = String(ID_CHARS_MAX, 1, what="a run's name")
 WHAT: Final = f"Names of runs; `{UNNAMED}` is the run without a name."
 
 
-def variant_of(tables: Tables, given: str) -> str:
-    """The variant of a game, a variant or an experiment. Raises Problem."""
-    return RunKey.of(variants.model_key(tables, given)).variant
-
-
 def key_of_name(tables: Tables, variant: str, name: str) -> str:
     """Raises Problem if the variant has no such experiment."""
-    key, known = RunKey.join(variant, name), keys_of(tables, variant)
-    if key not in known:
-        names = first_few(known, NAMES_SHOWN)
-        hint = f"its runs are {names}" if known else "start one with `ringraft loop start`"
-        ending = variants.missing_run_hint(tables, key) or f"; {hint}"
-        raise Problem("not_found", f"{variant} has no run {shown(name)}{ending}")
+    key = RunKey.join(variant, name)
+    if key not in keys_of(tables, variant):
+        raise Problem("not_found", f"{variant} has no run {shown(name)}{variants.missing_run_hint(tables, key)}")
     return key
 
 

@@ -232,13 +232,13 @@ async def _progress_of(target: Target, run: RunKey | None) -> tuple[Answer, list
     """Return a run's progress, and the names of all runs. Raises CommandFailed if it is none of them."""
     known = await trained_configs(target.client)
     found = await Ratings(target.client).progress(known[0] if run is None else run.run)
-    experiments = [key for key in known if RunKey.of(key).variant == found["config"] != key]
-    if found["config"] not in known:
-        namesakes = [
-            key for key in known if run and run.name == RunKey.of(key).name and run.game == RunKey.of(key).game
-        ]
-        others = ", ".join((namesakes or experiments or known)[:5])
-        ending = group_hint(found["config"], known) or f"; try {others}"
+    own = RunKey.of(found["config"])
+    of_game = [key for key in known if RunKey.of(key).game == own.game]
+    experiments = [key for key in of_game if RunKey.of(key).variant == own.run != key]
+    if own.run not in known:
+        namesakes = [key for key in of_game if own.name and RunKey.of(key).name == own.name]
+        others = ", ".join((namesakes or experiments or of_game)[:5]) or "`ringraft model list`"
+        ending = group_hint(own.run, known) or f"; try {others}"
         raise CommandFailed(ExitCode.ERROR, f"{run} has no models{ending}")
     if experiments and not found["models"]:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")

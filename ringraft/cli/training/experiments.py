@@ -66,9 +66,8 @@ async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[s
 def _are_runs(first: str, others: tuple[str, ...]) -> bool:
     """Whether each word is a run. In the older form, a game is followed by bare names."""
     game = parse_run(first).without_players
-    if any(map(RunKey.has_name, others)):
-        return True
-    return RunKey.has_name(first) and any(RunKey(word).without_players == game for word in others)
+    repeats_game = RunKey.has_name(first) and any(RunKey(word).without_players == game for word in others)
+    return repeats_game or any(map(RunKey.has_name, others))
 
 
 @click.command()

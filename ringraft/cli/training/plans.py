@@ -44,7 +44,8 @@ from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
-from ringraft.run_key import FORM
+from ringraft.client.training import Models
+from ringraft.run_key import FORM, RunKey
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -70,23 +71,21 @@ AGENTS = (
 
 async def _add_game(_client: Client, text: str, body: dict[str, Any]) -> None:
     run = parse_run(text)
-    if str(run) != run.variant:
-        raise click.UsageError(
-            f"this command takes a game, and not a run or generation like {text}; write {run.variant}"
-        )
-    add_field(body, "board_type", run.variant, run, "game")
+    if (game := run.variant) != str(run):
+        raise click.UsageError(f"this command takes a game, and not a run or generation like {text}; write {game}")
+    add_field(body, "board_type", game, run, "game")
 
 
 async def _add_candidate(client: Client, text: str, body: dict[str, Any]) -> None:
     run = parse_run(text)
-    add_field(body, "board_type", run.variant, run, "game")
+    add_field(body, "board_type", game := run.variant, run, "game")
     if run.name and body.get("promote"):
-        fix = f"to mean that, write {run.variant} candidate={run.run}@N; otherwise use `ringraft model promote`"
-        raise click.UsageError(
-            f"promote=true replaces the best model of the run {run.variant}, not of {run.run}; {fix}"
-        )
-    if str(run) != run.variant or "candidate" not in body:
+        fix = f"to mean that, write {game} candidate={run.run}@N; otherwise use `ringraft model promote`"
+        raise click.UsageError(f"promote=true replaces the best model of the run {game}, not of {run.run}; {fix}")
+    if str(run) != game or "candidate" not in body:
         add_field(body, "candidate", await model_of(client, run), run, "candidate")
+    if run.name and "num_players" not in body:  # The run may be of another variant than the game's first.
+        body["board_type"] = RunKey.of((await Models(client).get(run.run))["config"]).variant
 
 
 @dataclass(frozen=True, slots=True)

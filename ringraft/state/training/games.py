@@ -113,11 +113,9 @@ def is_too_old(tables: TrainingTables, shape: ShapeKey, node_id: str) -> bool:
         return True
     own_games = offer_of(node.games).names(shape.work_type)
     # A declared executor does not read the game.
-    return (
-        shape.work_type in STAGE_TYPES
-        and own_games is not None
-        and RunKey.of(shape.variant).board_type not in own_games
-    )
+    if shape.work_type not in STAGE_TYPES or own_games is None:
+        return False
+    return RunKey.of(shape.variant).board_type not in own_games
 
 
 def release_needed(tables: TrainingTables, shape: ShapeKey) -> int:

@@ -16,6 +16,7 @@ from ringraft.base.run_name import players_of
 from ringraft.client import ApiError
 from ringraft.games.description import Description
 from ringraft.games.manifest import TOTALS
+from ringraft.run_key import RunKey
 from ringraft.state.times import wall_ms_of
 from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
@@ -187,7 +188,7 @@ async def _described(cluster: Cluster, game: Description, config: Mapping[str, A
     """Return the game's agents and gate, from the cluster if the description lacks them. Empty for a removed game."""
     if game.agents:
         return {"agents": game.agents, "gate": game.gate}
-    found = await _get(cluster, f"/games/{_variant(game, config).rpartition('_')[0]}")
+    found = await _get(cluster, f"/games/{RunKey(_variant(game, config)).board_type}")
     # A built-in game of the same name can take the place of a removed one.
     return found if found.get("source") == game.source else {}
 

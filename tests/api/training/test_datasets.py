@@ -31,7 +31,7 @@ async def test_an_import_through_a_follower_is_trained_on_and_listed_in_pages(cl
         assert second["next"] is None
         assert (await api.get("/datasets/hex8"))[1]["games"] == 0
         assert [one["dataset"] for one in (await api.get("/datasets"))[1]["items"]] == ["hex8_2p:a"]
-        assert "its named runs are a" in (await api.get("/datasets/hex8:b"))[1]["detail"]
+        assert "the runs hex8_2p:a" in (await api.get("/datasets/hex8:b"))[1]["detail"]
         assert (await api.post("/datasets/hex8:a/delete"))[1]["status"] == "deleted"
         assert (await api.post("/datasets/hex8:a/import", body))[1]["added"] == 5
         assert (await api.get(f"/datasets/hex8_2p:a/items?born={shown['window']['born']}"))[0] == 404

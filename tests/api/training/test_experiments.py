@@ -185,6 +185,6 @@ async def test_a_setting_that_repeats_its_default_is_no_difference(api):
     found, rows = await compared(api, "&names=a,b")
     assert (found["differences"]["settings"], found["others"]) == (["simulations", "window_games"], ["c"])
     assert (rows["a"]["settings"]["simulations"], rows["a"]["state"]) == (50, "running")
-    for names, code, text in ((["a", "b"], 409, "has no best model yet"), (["a", "z"], 404, "its runs are")):
+    for names, code, text in ((["a", "b"], 409, "has no best model yet"), (["a", "z"], 404, "has the runs")):
         status, body, _ = await api.post("/training/match", {"config": "hex5", "names": names})
         assert status == code and text in body["detail"]

@@ -246,7 +246,7 @@ async def test_a_dry_run_changes_nothing_and_only_a_developer_rolls_back(run):
     assert [one.action for one in run.tables.audit.values() if one.by == "developer"] == ["POST /models/toy/rollback"]
     assert (await run.get("/models/toy"))["rollbacks"][0]["by"] == "developer"
     status, problem, _ = await run.api.post("/models/toy:other/rollback", body)
-    assert status == 404 and "has no named runs; leave out the name" in problem["detail"]
+    assert status == 404 and "its game has the runs toy_2p" in problem["detail"]
 
 
 @pytest.mark.parametrize("kind", KINDS[:2])

@@ -26,7 +26,7 @@ async def test_models_and_games_are_shown_under_their_experiment():
 
         assert await board("hex5") == [(1, "b", 1), (2, "a", 2), (3, "a", 1), (4, None, None)]
         assert await board("hex5_2p:a") == [(2, "a", 2), (3, "a", 1), (4, None, None)]
-        for path, fix in (("leaderboard?config=hex5:z", "model list"), ("history?config=hex5:z", "model list")):
+        for path, fix in (("leaderboard?config=hex5:z", "hex5_2p:a"), ("history?config=hex5:z", "hex5_2p:a")):
             status, problem, _ = await api.get(f"/elo/{path}")
             assert (status, fix in problem["detail"]) == (422, True)
         listed = (await ok(api.get("/models")))["items"]
