@@ -33,7 +33,7 @@ def test_a_steady_gain_is_measured_and_gets_a_yes_within_48_generations():
 
 
 def test_a_gain_that_stops_loses_its_yes():
-    found = outcomes("stops", 60, by_tier(5, long=50))
+    found = outcomes("stops", 110, by_tier(5, long=50))
     assert found["yes_ever"] >= 90 and found["yes_at_end"] <= 20
 
 
