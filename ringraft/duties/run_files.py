@@ -42,6 +42,7 @@ from ringraft.state.training.games import TRAINING, versions_of
 from ringraft.state.training.loops import origin_of
 from ringraft.state.training.pages import rows_of
 from ringraft.state.training.results import stored_artifacts
+from ringraft.state.training.runs import all_runs
 from ringraft.state.training.volumes import volumes_of
 from ringraft.training.history.loops import settings_of
 
@@ -114,7 +115,7 @@ class RunFiles:
         tables = self._tables
         for batch in list(_outside_runs(tables)):
             yield batch
-        for key in sorted(deletions.all_runs(tables)):
+        for key in sorted(all_runs(tables)):
             async for batch in self._of_run(key):
                 yield batch
         # The queue comes first, because an item leaves it only after it has reached the archive.

@@ -5,6 +5,7 @@ import { href } from "./address.js";
 import { get, newKey, post } from "./api.js";
 import { h } from "./dom.js";
 import { count, gameName, plural, shortHash } from "./format.js";
+import { partsOf, runKey, variantOf } from "./run_key.js";
 import { card, facts, muted, table, timeAgo } from "./widgets.js";
 
 const ITEM_NOUNS = { selfplay: "self-play item", training: "training", evaluation: "match item", plan: "gate" };
@@ -121,8 +122,8 @@ async function rollBack(config, to, title) {
 /** The request that starts a loop like `loop`, or with the defaults if the training has had none. */
 async function settingsOf(config, loop) {
   if (!loop) {
-    const [, game, players] = config.match(/^(.*)_(\d+)p(?::|$)/) ?? [null, config, 2];
-    return { board_type: game, num_players: Number(players) };
+    const { boardType, players } = partsOf(config);
+    return { board_type: boardType, num_players: players };
   }
   const { board_type, num_players, params, endless, settings } = await get("loop/status", { id: loop.id });
   return { ...settings, board_type, num_players: num_players ?? undefined, params, endless };
@@ -137,7 +138,7 @@ async function fork(config, generation, loop, title) {
   if (!(await confirm(`${title}?`, text, "Fork", h("label.beside", { key: newKey() }, "Its name", input)))) return null;
   const name = document.getElementById("fork-name").value.trim();
   const started = await write("loop/start", { ...settings, name, from: `${config}@${generation}` });
-  location.assign(href(["training", `${config.split(":")[0]}:${name}`]));
+  location.assign(href(["training", runKey(variantOf(config), name)]));
   return [`${started.id} has started.`, ...started.warnings.map((warning) => `Warning: ${warning}.`)].join(" ");
 }
 

@@ -5,6 +5,7 @@ import { href } from "./address.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { percent, words } from "./format.js";
+import { partsOf } from "./run_key.js";
 import { card, table, timeAgo } from "./widgets.js";
 
 /**
@@ -136,7 +137,7 @@ export function lagCard({ config, models }, marks) {
 /** @param {Progress} progress */
 export function changesCard({ config, changes = [] }) {
   if (changes.length === 0) return null;
-  const game = config.replace(/_\d+p(:.*)?$/, "");
+  const game = partsOf(config).boardType;
   /** @param {Change} change */
   const described = ({ text, version }) => [
     text,

@@ -3,6 +3,7 @@
 import { href } from "./address.js";
 import { h } from "./dom.js";
 import { count, gameName, plural, shortHash, someOf, words } from "./format.js";
+import { runKey } from "./run_key.js";
 import { itemLink, nodeLink } from "./widgets.js";
 
 /** Frequent events, which the list leaves out unless the user asks for them. */
@@ -98,7 +99,7 @@ const SENTENCES = {
   RUN_DELETED: ["amber", (d) => `${gameName(d.config)} was deleted${by(d)}`],
   FILE_PINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was pinned${by(d)}`],
   FILE_UNPINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was unpinned`],
-  LOOP_STARTED: ["blue", (d) => [loop(d), " started to train ", game(d.name ? `${d.config}:${d.name}` : d.config)]],
+  LOOP_STARTED: ["blue", (d) => [loop(d), " started to train ", game(runKey(d.config, d.name))]],
   LOOP_WAITING: ["amber", (d) => [loop(d), " waits, because its items cannot start"]],
   LOOP_RETRYING: ["amber", (d) => [loop(d), " tries again"]],
   LOOP_PAUSED: ["amber", (d) => [loop(d), " was paused", why(d.why)]],

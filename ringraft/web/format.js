@@ -1,6 +1,7 @@
 // Numbers, times and names as text. A missing value is a dash.
 
 import { now } from "./api.js";
+import { partsOf } from "./run_key.js";
 
 export const NONE = "–";
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -69,11 +70,12 @@ export function someOf(names, max = 3) {
 }
 
 /** "connect4_2p" becomes "connect4", and "hex8_3p" becomes "hex8, 3 players". A named board keeps its players. */
-export const gameName = (config) =>
-  config
-    .replace(/^([^.:]*)_2p(?=$|:)/, "$1")
-    .replace(/_(\d)p(?=$|:)/, ", $1 players")
-    .replace(":", ": ");
+export function gameName(config) {
+  const { variant, name, boardType, players } = partsOf(config);
+  const needsPlayers = boardType !== variant && (players !== 2 || boardType.includes("."));
+  const game = needsPlayers ? `${boardType}, ${players} players` : boardType;
+  return name ? `${game}: ${name}` : game;
+}
 
 export function bytes(value) {
   if (!Number.isFinite(value)) return NONE;

@@ -6,6 +6,7 @@ import { trainingLink } from "./branches.js";
 import { h } from "./dom.js";
 import { cost, count, duration, NONE, percent, plural, sum } from "./format.js";
 import { planBadge } from "./plans.js";
+import { variantOf } from "./run_key.js";
 import { verdictBadge } from "./strength.js";
 import { card, meter, muted, table } from "./widgets.js";
 
@@ -25,9 +26,6 @@ import { card, meter, muted, table } from "./widgets.js";
  * @property {number | null} dollars
  * @property {number} unpriced_share
  */
-
-/** @param {string} config */
-export const variantOf = (config) => config.split(":")[0];
 
 /** @param {{ items: Run[], others: string[] }} runs */
 export function allRunsCard({ items, others }) {

@@ -23,7 +23,7 @@ from ringraft.responses import deletion
 from ringraft.responses.deletion import DataUsage, GroupSpace, RunSpace
 from ringraft.state.records import NO_COST
 from ringraft.state.training.decide.cost import plus
-from ringraft.state.training.deletions import all_runs
+from ringraft.state.training.runs import all_runs
 from ringraft.state.view import cost_view, rfc3339
 
 T = TypeVar("T")

@@ -23,6 +23,7 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.outliers import MATCH_TYPES
+from ringraft.state.training.runs import runs_of
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.results import model_of
@@ -62,15 +63,9 @@ def _newest_campaign(tables: Tables, key: str, work_types: Sequence[str]) -> Cam
     return None
 
 
-def _runs_of(tables: Tables, variant: str) -> list[str]:
-    """A variant's runs that have models or a loop."""
-    keys = {*tables.indexes.generations, *(loop.key for loop in tables.loops.values())}
-    return sorted(key for key in keys if RunKey.of(key).variant == variant)
-
-
 def _owner(tables: Tables, key: str, model: str) -> str | None:
     """The run of a model: ``key`` if it has it, or else the first that had it. A fork shares its first model."""
-    digest, runs = bytes.fromhex(model), _runs_of(tables, RunKey.of(key).variant)
+    digest, runs = bytes.fromhex(model), runs_of(tables, RunKey.of(key).variant)
     holders = [run for run in runs if generations.number_of(tables, run, digest)]
     if key in holders:
         return key
@@ -86,7 +81,7 @@ def _concerned(tables: Tables, key: str, config: Mapping[str, Any]) -> dict[str,
     names_all = "agents" in config or "seats" in config or ("candidate" in config and "opponent" in config)
     if config.get("promote") or not (names_all or "planner" in config) or (not runs and RunKey.of(key).name):
         runs.insert(0, key)
-    runs = runs or _runs_of(tables, RunKey.of(key).variant)
+    runs = runs or runs_of(tables, RunKey.of(key).variant)
     return {run: params for run in runs if (params := params_of_run(tables, run)) is not None}
 
 
@@ -185,7 +180,7 @@ def run_warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[st
     own = params_of(config) if own is None or "planner" in config else own
     if not game.match_params:
         return []
-    others = {run: params_of_run(tables, run) for run in _runs_of(tables, variant) if run != key}
+    others = {run: params_of_run(tables, run) for run in runs_of(tables, variant) if run != key}
     play = _newest_campaign(tables, key, (GAMES,))
     if play is not None and not play.has_ended:
         others[f"its campaign {play.campaign_id}"] = params_of(unpacked_map(play.order.config))

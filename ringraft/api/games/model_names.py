@@ -16,8 +16,8 @@ from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant, share_boards
-from ringraft.state.training.deletions import all_runs
 from ringraft.state.training.games import STAGE_TYPES, has_own_executor
+from ringraft.state.training.runs import all_runs
 from ringraft.training import catalog
 
 _NAMED: Final = re.compile(rf"(?![0-9a-f]{{64}}@)({GENERATION_NAME}|{BEST})(@[1-9][0-9]{{0,5}})?")

@@ -16,8 +16,9 @@ from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
 from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
-from ringraft.state.training.deletions import all_runs, is_of_game
+from ringraft.state.training.deletions import is_of_game
 from ringraft.state.training.games import STAGE_TYPES
+from ringraft.state.training.runs import all_runs
 
 NAMES_SHOWN = 10
 WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."

@@ -40,6 +40,7 @@ from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.state.training.decide.deletion import LISTS_MAX, OUTPUTS_MAX, unfinished_items, why_not
 from ringraft.state.training.loops import live_steps
+from ringraft.state.training.runs import all_runs
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.deleted import runs_in_match
 from ringraft.training.history.loops import settings_of
@@ -151,7 +152,7 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
         await call.node.replica.wait_archived()
         return _resolve_game(call, await call.node.archive.read(last_activity))
     tables = call.node.replica.machine.tables
-    living = {key for key in deletions.all_runs(tables) if not deletions.is_being_deleted(tables, key)}
+    living = {key for key in all_runs(tables) if not deletions.is_being_deleted(tables, key)}
     keys: set[str] = set()
     already_deleted = []
     for given in call.body["runs"]:
@@ -188,7 +189,7 @@ def _check_finished(call: Call) -> None:
 
 def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
     """Return the keys that a name can stand for. A run may have outlived its game or its board."""
-    known = deletions.all_runs(tables) | tables.deleted_runs.keys()
+    known = all_runs(tables) | tables.deleted_runs.keys()
     key = given if given in known else variants.with_defaults(tables, given)
     if all_variants:
         return set(variants.fitting(tables, given, known)) or {key}
@@ -285,7 +286,7 @@ def _empty_answer(call: Call) -> RunsDeleted:
 
 def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDeleted) -> RunsDeleted:
     tables = call.node.replica.machine.tables
-    living = deletions.all_runs(tables)
+    living = all_runs(tables)
     runs = [key for key in op.keys if key in living]
     kept: list[Kept] = [
         {"owner": owner, "bytes": inventory.kept.get(owner, 0), "why": why}

@@ -25,18 +25,11 @@ from ringraft.state.training import generations
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.generations import REMAINS_MARK
 from ringraft.state.training.records import DeletedRunRecord, ResultSelection, TrainingTables
+from ringraft.state.training.runs import all_runs
 
 DELETIONS_SINCE: Final = 11
 OWN_FILES_SINCE: Final = 12
 """Since this version, a deletion spares the names of models that came from elsewhere, and of a fork's ancestors."""
-
-
-def all_runs(tables: TrainingTables) -> set[str]:
-    """Return the key of each run that has a record."""
-    keys = {*tables.datasets, *tables.lineages, *tables.ancestries, *(loop.key for loop in tables.loops.values())}
-    # The self-play of a named run gives its variant a record too.
-    keys.update(key for key, config in tables.configs.items() if config.promotions)
-    return {key for key in keys if key and not generations.is_remains(key)}
 
 
 def is_of_game(tables: TrainingTables, key: str, game: str) -> bool:

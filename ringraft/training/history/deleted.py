@@ -12,6 +12,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.times import wall_ms_of
 from ringraft.state.training import deletions
+from ringraft.state.training.runs import all_runs
 from ringraft.training.history.progress import origins
 
 
@@ -69,7 +70,7 @@ def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
 
 def without_deleted(tables: Tables, times: Mapping[str, int]) -> dict[str, int]:
     """Return the result of ``last_activity`` without the keys under which nothing has happened since a deletion."""
-    variants = {RunKey.of(key).variant for key in deletions.all_runs(tables)}
+    variants = {RunKey.of(key).variant for key in all_runs(tables)}
     deleted_ms = {key: record.wall_ms for key, record in tables.deleted_runs.items()}
     for key, record in tables.deleted_runs.items():
         # The results of a named run are stored under its variant.

@@ -11,6 +11,7 @@ from ringraft.responses.parts import Json
 from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.runs import runs_of
 from ringraft.training.planners.loop import Loop
 
 NAMES_SHOWN: Final = 10
@@ -34,8 +35,8 @@ def keys_of(tables: Tables, variant: str) -> list[str]:
         *((one.promoted_wall_ms or 0, key) for key, one in tables.configs.items() if one.model),
         *((one.changed_wall_ms, one.key) for one in tables.loops.values() if not one.has_ended),
     ]
-    own = sorted((pair for pair in times if RunKey.of(pair[1]).variant == variant), reverse=True)
-    return list(dict.fromkeys(key for _, key in own))
+    runs = set(runs_of(tables, variant))
+    return list(dict.fromkeys(key for _, key in sorted(times, reverse=True) if key in runs))
 
 
 def newest_loop(tables: Tables, key: str) -> LoopRecord | None:

@@ -25,7 +25,8 @@ import {
   warningNotice,
   withGivenNames,
 } from "../plans.js";
-import { allRunsCard, variantOf } from "../runs.js";
+import { runKey, variantOf } from "../run_key.js";
+import { allRunsCard } from "../runs.js";
 import {
   ageNotice,
   agentsChart,
@@ -63,7 +64,7 @@ const MODELS_PER_PAGE = 15;
 const GAUNTLETS_SHOWN = 3;
 const RUNS_SHOWN = 30;
 
-const keyOf = (campaign) => (campaign.experiment ? `${campaign.class}:${campaign.experiment}` : campaign.class);
+const keyOf = (campaign) => runKey(campaign.class, campaign.experiment);
 
 const isMatch = (plan) => plan.id.startsWith("match-");
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.state.training.deletions import all_runs
+from ringraft.state.training.runs import all_runs
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.test_boards import BOTH

@@ -15,6 +15,7 @@ from ringraft.state.records import CampaignOrder, League, LeagueMember, MemberKi
 from ringraft.state.training import deletions, generations, pages
 from ringraft.state.training.decide import deletion
 from ringraft.state.training.loops import revision_of
+from ringraft.state.training.runs import all_runs
 from ringraft.training.controller import league
 from tests.state.support import code
 from tests.state.training.test_branches import NIM, A, B, Run, sha
@@ -77,7 +78,7 @@ def test_a_fork_keeps_its_line_when_the_name_of_its_parent_is_used_again(run):
     run.queue.done(ops.PromoteModel(A, sha(9, 1)))
     delete(run, B)
     assert (line(C), run.window(C), run.tables.datasets[C].state) == (before, window, state)
-    assert deletions.all_runs(run.tables) == {A, C}
+    assert all_runs(run.tables) == {A, C}
     assert code(run.queue.do(ops.Fork(B, run.tables.ancestries[C].forked_from[0], 4))) == "not_found"
     delete(run, C)
     assert run.tables.ancestries.keys() == {A}, "nothing descends from the remains any more"

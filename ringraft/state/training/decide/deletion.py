@@ -36,6 +36,7 @@ from ringraft.state.training.records import (
     MemberKind,
     TrainingTables,
 )
+from ringraft.state.training.runs import all_runs
 
 RUNS_MAX: Final = 8192
 """The most runs of one deletion. No game has more."""
@@ -350,7 +351,7 @@ def _without_own_records(tables: TrainingTables, key: str) -> Records:
         names.append(("config", key))
     # A variant's record without a promotion belongs to all of its runs.
     variant = RunKey.of(key).variant
-    if not any(RunKey.of(other).variant == variant for other in deletions.all_runs(tables) - {key}):
+    if not any(RunKey.of(other).variant == variant for other in all_runs(tables) - {key}):
         names.append(("config", variant))
     return _removing(tables, names) | _without_names(tables, key)
 
