@@ -1,212 +1,254 @@
-"""The share of an engine's own rate that it reaches under ringraft.
+"""The share of an engine's own games that ringraft's trainings get. Each case takes about 4 minutes.
 
-    python -m bench.engine large                 a large network; about 6 minutes
-    python -m bench.engine small                 a small one, which takes 3 s to start
-    python -m bench.engine large --undeclared    without parallel_games
+    python -m bench.engine large            a large network, whose games take 40 minutes, on steady machines
+    python -m bench.engine small            a small one, whose games take 5 s
+    python -m bench.engine interruptible    the large one, on machines that vanish after 12 hours on average
+    python -m bench.engine slurm            the large one, in jobs that get SIGTERM after 4 hours
+    python -m bench.engine variants         four games that share the 12 cards
+    python -m bench.engine fifty            one run on 50 cards, for the lag
 
-The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``). Its own rate is that of one process that
-always has all its games running, and plays no matches. Meanwhile an endless loop with default settings runs it on
-workers that each stand for one card. Trainings run on a further worker, as they do under an engine's own scripts.
+The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``), many times as fast as it would. An endless
+loop with default settings runs it as continuous self-play, or with --items as ordinary items. Each slot stands for one
+card. Trainings run on a further worker, as they do under an engine's own scripts.
 
-The share counts the self-play games that the first trainings got. It divides them by the cards' time for those games
-and for all matches of those models. A program's time lasts until its card starts the next one, so it includes the gap.
-A stopped program counts with its time and no games. The first generations have more matches than later ones.
+Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
+10 minutes at a speed of 600. A machine's life begins when its worker is ready.
+
+The engine alone has the same lives of machines, writes its files as often, and plays no matches. It keeps every file
+that is complete when its machine vanishes, and all finished games after SIGTERM. The stand-in's times follow from its
+seed, so that part is computed and not slept. At the end every machine gets SIGTERM.
+
+The share counts the games in the datasets, less those that left the window before any training had them. A run has
+no matches before its first training, so a short one flatters. By default the runs play about six generations in all.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import json
+import math
 import os
+import random
 import secrets
 import shutil
+import signal
 import sys
 import tempfile
-from dataclasses import dataclass
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import fmean
-from typing import Any
+from typing import Any, NamedTuple
 
 from rich.console import Console
 
 from bench import stand_in
 from bench.cluster import plan_nodes, run_command
+from chaos.live.processes import NodeProcess
 from chaos.machine import machine_line
 from ringraft.client import Client
 
-GAME = "engine"
-GENERATIONS = {"large": 6, "small": 2}
-ALONE_BATCHES, WARM_UP_BATCHES = 50, 3
-"""The games of the engine alone, in multiples of those that it plays at once. The first and the last do not count."""
-POLL_S = 2
+HOUR_S = 3600
+POLL_S = 1.0
+SPARE_WORKERS = 100
+LAST_REPORTS_S = 30.0
 
 
-@dataclass
-class Program:
-    """One run of a stage, from the stand-in's journal."""
-
-    pid: int
-    card: str
-    at_s: float
-    stage: str
-    generation: int
-    """That of the model which plays, is judged or is trained."""
-    games: int = 0
-    window: tuple[int, ...] = ()
-    """For a training: the pids of the programs whose games it got."""
-    end_s: float | None = None
-    next_s: float | None = None
-    """When its card started the next program."""
+@dataclass(frozen=True)
+class Case:
+    engine: str = "large"
+    speed: float = 600
+    report_s: float = 1
+    """On the benchmark's clock. The stand-in writes a file as often."""
+    workers: int = 4
+    slots: int = 3
+    games: int = 1
+    life_s: float = math.inf
+    """On the engine's clock."""
+    vanishes: bool = False
+    """Whether a life ends without a warning, after an exponentially distributed time."""
 
 
-def read_programs(journal: str) -> list[Program]:
-    """Return the programs in the order of their starts."""
-    programs: dict[int, Program] = {}
-    last_by_card: dict[str, Program] = {}
-    for line in map(json.loads, journal.splitlines()):
-        if line["stage"] == "end":
-            programs[line["pid"]].end_s = line["at_s"]
-            continue
-        program = programs[line["pid"]] = Program(**line)
-        if program.card in last_by_card:
-            last_by_card[program.card].next_s = program.at_s
-        last_by_card[program.card] = program
-    return list(programs.values())
+CASES = {
+    "large": Case(report_s=2),
+    "small": Case("small", speed=5, report_s=12, slots=1),
+    "interruptible": Case(life_s=12 * HOUR_S, vanishes=True),
+    "slurm": Case(life_s=4 * HOUR_S),
+    "variants": Case(report_s=2, games=4),
+    "fifty": Case(speed=120, report_s=5, workers=5, slots=10),
+}
 
 
-def account(programs: list[Program], generations: int, own_games_per_s: float) -> dict[str, Any]:
-    """Return the share of the engine's own rate over the first generations, what the rest went to, and the lag."""
-    first_use: dict[int, int] = {}
-    for training in programs:
-        if training.stage == "train" and training.generation <= generations:
-            first_use = dict.fromkeys(training.window, training.generation) | first_use
-    used = [program for program in programs if program.pid in first_use]
-    last_used_s = max(program.end_s or 0 for program in used)
-    games = sum(program.games for program in used)
-    spent_s = dict.fromkeys(("selfplay", "match", "gaps", "stopped"), 0.0)
-    unused_games = 0
-    for program in programs:
-        if program.stage == "train" or program.next_s is None:
-            continue
-        if program.end_s is None:
-            spent_s["stopped"] += program.next_s - program.at_s
-            continue
-        # Items that end within moments may be listed in either order.
-        is_unused = program.pid not in first_use and program.end_s < last_used_s - POLL_S
-        if program.stage == "selfplay" and is_unused:
-            unused_games += program.games
-        elif program.pid not in first_use and (program.stage == "selfplay" or program.generation > generations):
-            continue
-        spent_s[program.stage] += program.end_s - program.at_s
-        spent_s["gaps"] += program.next_s - program.end_s
-    total_s, needed_s = sum(spent_s.values()), games / own_games_per_s
-    lags = [first_use[program.pid] - 1 - program.generation for program in used]
+class Life(NamedTuple):
+    """How long one card played, on the benchmark's clock."""
+
+    seconds: float
+    has_vanished: bool
+
+
+def games_alone(engine: stand_in.Engine, lives: Sequence[Life], file_s: float) -> int:
+    """Return the games that the engine keeps by itself."""
+    total = 0
+    for seed, life in enumerate(lives):
+        until_s = life.seconds // file_s * file_s if life.has_vanished else life.seconds
+        total += sum(1 for _ in itertools.takewhile(until_s.__ge__, stand_in.schedule(engine, math.inf, seed)))
+    return total
+
+
+def account(lines: Sequence[dict[str, Any]], card_s: float, end_s: float) -> dict[str, Any]:
+    """Return what the journal says of matches, starts and the lag. A match that was killed counts for nothing here."""
+    ends_s = {line["pid"]: line["at_s"] for line in lines if line["stage"] == "end"}
+    matches = [line for line in lines if line["stage"] == "match" and line["pid"] in ends_s]
+    match_s = sum(max(0.0, min(end_s, ends_s[line["pid"]]) - line["at_s"]) for line in matches)
+    trainings = [line for line in lines if line["stage"] == "train"]
+    lags: dict[str, tuple[int, int]] = {}
+    for training in trainings:
+        for name, games, generation in training["window"]:
+            lags.setdefault(name, (training["generation"] - 1 - generation, games))
     return {
-        "share": needed_s / total_s,
-        "losses": {
-            "starts and ends of items": (spent_s["selfplay"] - needed_s) / total_s,
-            "matches": spent_s["match"] / total_s,
-            "gaps between programs": spent_s["gaps"] / total_s,
-            "stopped programs": spent_s["stopped"] / total_s,
-        },
-        "games": games,
-        "unused_games": unused_games,
-        "lag_mean": fmean(lags, [program.games for program in used]),
-        "lag_max": max(lags),
+        "match_share": match_s / card_s,
+        "starts": sum(line["stage"] == "selfplay" for line in lines),
+        "trainings": len(trainings),
+        "lag_mean": fmean(*zip(*lags.values(), strict=True)) if lags else None,
+        "lag_max": max((lag for lag, _ in lags.values()), default=None),
     }
 
 
-def rate_alone(engine: stand_in.Engine) -> float:
-    """Return the games a second of the engine by itself, while all its games are running."""
-    batch = stand_in.PARALLEL_GAMES
-    ends_s = list(stand_in.play(engine, ALONE_BATCHES * batch, seed=0))[WARM_UP_BATCHES * batch : -batch]
-    return (len(ends_s) - 1) / (ends_s[-1] - ends_s[0])
-
-
-def write_game(directory: Path, journal: Path, options: argparse.Namespace) -> Path:
-    (game := directory / GAME).mkdir()
+def write_game(directory: Path, name: str, case: Case, *, has_items: bool) -> Path:
+    (game := directory / name).mkdir()
     shutil.copy(stand_in.__file__, game)
     placeholders = {
-        "selfplay": ["{num_games}", "{seed}", "{out}", "{model}"],
+        "selfplay": ["{seed}", "{out}", *(("{model}", "{num_games}") if has_items else ("{models_dir}",))],
         "train": ["{out}", "{files_list}", "{model}"],
         "match": ["{num_games}", "{seed}", "{candidate}", "{opponent}"],
     }
+    common = [str(directory / "journal"), case.engine, str(case.speed), str(case.report_s), name]
     stages: dict[str, dict[str, Any]] = {
-        stage: {"command": [sys.executable, "-IS", "stand_in.py", stage, str(journal), options.engine, *arguments]}
+        stage: {"command": [sys.executable, "-IS", "stand_in.py", stage, *common, *arguments]}
         for stage, arguments in placeholders.items()
     }
-    if not options.undeclared:
-        stages["selfplay"]["parallel_games"] = stand_in.PARALLEL_GAMES
-    (game / "game.yaml").write_text(json.dumps({"name": GAME, **stages}))
+    stages["selfplay"]["parallel_games"] = stand_in.PARALLEL_GAMES
+    stages["selfplay"] |= {"grace_s": 5} if has_items else {"continuous": True, "report_s": case.report_s}
+    stages["match"]["grace_s"] = 0  # Otherwise a stopping worker lets it run on for hours of the engine's clock.
+    (game / "game.yaml").write_text(json.dumps({"name": name, **stages}))
     return game
 
 
-async def has_played_matches(client: Client, loop: str, generations: int) -> bool:
-    """Return whether the loop's first models are judged, and none of their matches is unfinished."""
-    status = await client.get("/loop/status", params={"id": loop})
-    if status["state"] == "failed":
-        raise SystemExit(f"the loop failed: {status['why']}")
-    if status["generation"] < generations:
-        return False
-    for state in ("BLOCKED", "PENDING", "ASSIGNED", "RUNNING"):
-        for item in (await client.get("/work/items", params={"state": state}))["items"]:
-            if item["work_type"] != "selfplay" and item["origin"]["generation"] <= generations:
-                return False
-    return True
+async def run_machines(
+    first: NodeProcess, spares: Iterator[NodeProcess], case: Case, end_s: float, rng: random.Random
+) -> list[Life]:
+    """Replace a machine at the end of each life. The last one is left running."""
+    worker, lives = first, list[Life]()
+    while True:
+        begun_s, life_s = time.monotonic(), case.life_s / case.speed
+        life_s = rng.expovariate(1 / life_s) if case.vanishes else life_s
+        await asyncio.sleep(max(0.0, min(life_s, end_s - begun_s)))
+        is_last = begun_s + life_s >= end_s
+        lives.append(Life(time.monotonic() - begun_s, case.vanishes and not is_last))
+        if is_last:
+            return lives
+        worker.signal(signal.SIGKILL if case.vanishes else signal.SIGTERM)
+        worker = next(spares)
+        await worker.start()
+        await worker.ready()
 
 
-async def measure(directory: Path, options: argparse.Namespace) -> dict[str, Any]:
+async def count_games(client: Client, names: Sequence[str]) -> dict[str, int]:
+    """Return the games of each run that a training has had or is going to get, once the last reports are in."""
+    deadline_s = time.monotonic() + LAST_REPORTS_S
+    query = {"work_type": "selfplay", "state": "RUNNING"}
+    while time.monotonic() < deadline_s and (await client.get("/work/items", params=query))["items"]:  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    datasets = {row["dataset"].partition("_")[0]: row["dataset"] for row in (await client.get("/datasets"))["items"]}
+    games = dict.fromkeys(names, 0)
+    for name, key in datasets.items():
+        dataset = await client.get(f"/datasets/{key}")
+        games[name] = dataset["games"] - (dataset["use"] or {}).get("unused_games", 0)
+    return games
+
+
+async def measure(directory: Path, case: Case, options: argparse.Namespace) -> dict[str, Any]:
     (secret := directory / "secret").touch(0o600)
     secret.write_text(token := secrets.token_hex(24))
-    cluster = plan_nodes(directory, 3, options.cards + 1, secret, {"worker.slots": "1", "worker.allow_code": "true"})
-    for worker in cluster.workers:
-        work_types = ["training"] if worker is cluster.workers[-1] else ["selfplay", "evaluation"]
-        worker.arguments += ("--set", f"worker.work_types={json.dumps(work_types)}")
-    journal = directory / "journal"
+    count = 1 + case.workers + (SPARE_WORKERS if case.life_s < math.inf else 0)
+    cluster = plan_nodes(directory, 3, count, secret, {"worker.allow_code": "true", "worker.lease_s": "10"})
+    trainer, *players = cluster.workers
+    trainer.arguments += ("--set", 'worker.work_types=["training"]', "--set", f"worker.slots={case.games}")
+    for worker in players:
+        worker.arguments += ("--set", 'worker.work_types=["selfplay","evaluation"]')
+        worker.arguments += ("--set", f"worker.slots={case.slots}")
+    first, spares = players[: case.workers], players[case.workers :]
+    for worker in spares:
+        del cluster.nodes[worker.node_id]
+    names = [f"engine{number}" for number in range(case.games)]
     async with cluster.running(), Client(cluster.urls, token=token, timeout_s=30) as client:
-        game = write_game(directory, journal, options)
-        await run_command("game", "add", str(game), "--addr", cluster.urls[0], "--token-file", str(secret))
-        loop = (await client.post("/loop/start", {"board_type": GAME, "endless": True}))["id"]
-        alone = asyncio.create_task(asyncio.to_thread(rate_alone, stand_in.ENGINES[options.engine]))
-        loads = []
-        while not await has_played_matches(client, loop, options.generations):
-            loads.append(os.getloadavg()[0])
-            await asyncio.sleep(POLL_S)
-        await asyncio.sleep(POLL_S)  # The card of the last match starts its next program.
-        programs = read_programs(journal.read_text())
-    own_games_per_s = await alone
-    counts = account(programs, options.generations, own_games_per_s)
-    return {"own_games_per_s": own_games_per_s, "load": fmean(loads), **counts}
+        cluster.nodes |= {worker.node_id: worker for worker in spares}
+        await client.post("/work/types/selfplay/pause")
+        for name in names:
+            game = write_game(directory, name, case, has_items=options.items)
+            await run_command("game", "add", str(game), "--addr", cluster.urls[0], "--token-file", str(secret))
+            await client.post("/loop/start", {"board_type": name, "endless": True})
+        await client.post("/work/types/selfplay/resume")
+        end_s, unused = time.monotonic() + options.seconds, iter(spares)
+        rngs = [random.Random(f"{options.seed} {number}") for number in range(case.workers)]
+        machines = (run_machines(one, unused, case, end_s, rng) for one, rng in zip(first, rngs, strict=True))
+        lives = [life for own in await asyncio.gather(*machines) for life in own * case.slots]
+        for worker in (*first, *spares):
+            worker.signal(signal.SIGTERM)
+        load, games = os.getloadavg()[1], await count_games(client, names)
+        lines = [json.loads(line) for line in (directory / "journal").read_text().splitlines()]
+    alone = games_alone(stand_in.ENGINES[case.engine].faster(case.speed), lives, case.report_s)
+    card_s = sum(life.seconds for life in lives)
+    figures = account(lines, card_s, end_s)
+    card_days = card_s * case.speed / (24 * HOUR_S)
+    return figures | {
+        "share": sum(games.values()) / alone,
+        "games": sum(games.values()),
+        "games_alone": alone,
+        "shares_of_runs": [count / max(1, sum(games.values())) for count in games.values()],
+        "card_days": card_days,
+        "lives": len(lives),
+        "restarts_per_card_day": None if options.items else (figures["starts"] - len(lives)) / card_days,
+        "load": load,
+    }
+
+
+def show(figures: dict[str, Any]) -> None:
+    print(f"{machine_line()}, load {figures['load']:.1f}")
+    print(f"{figures['card_days']:.2f} days of a card, {figures['lives']} lives, {figures['trainings']} trainings")
+    print(f"{figures['share']:.1%} of the {figures['games_alone']:,} games that the engine keeps alone")
+    print(f"{figures['match_share']:.1%} of the cards' time went to matches")
+    if len(figures["shares_of_runs"]) > 1:
+        print("the runs' shares of the games: " + ", ".join(f"{share:.1%}" for share in figures["shares_of_runs"]))
+    if figures["restarts_per_card_day"] is not None:
+        print(f"{figures['restarts_per_card_day']:.2f} restarts of the engine a card and day, besides new machines")
+    if figures["lag_mean"] is not None:
+        print(f"lag at a game's first training: {figures['lag_mean']:.2f} on average, at most {figures['lag_max']}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("engine", choices=stand_in.ENGINES)
-    parser.add_argument("--cards", type=int, default=4)
-    parser.add_argument("--generations", type=int, help="default: 6 of the large network, and 2 of the small one")
-    parser.add_argument("--undeclared", action="store_true", help="leave parallel_games out of game.yaml")
+    parser.add_argument("case", choices=CASES)
+    parser.add_argument("--seconds", type=float, default=200, help="how long the loops run")
+    parser.add_argument("--speed", type=float, help="how many times as fast the stand-in runs; default: the case's")
+    parser.add_argument("--items", action="store_true", help="play ordinary items, and not continuously")
+    parser.add_argument("--seed", type=int, default=0, help="for the lives of machines")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if options.generations is None:
-        options.generations = GENERATIONS[options.engine]
-    for name in ("cards", "generations"):
-        if not 1 <= getattr(options, name) <= 50:
-            parser.error(f"--{name} is {getattr(options, name)}; it must be from 1 to 50")
+    case = replace(CASES[options.case], speed=options.speed or CASES[options.case].speed)
+    if not 10 <= options.seconds <= HOUR_S or not 1 <= case.speed <= 1000:
+        parser.error("--seconds must be from 10 to 3600, and --speed from 1 to 1000")
+    if 2 * case.workers * options.seconds * case.speed / case.life_s > SPARE_WORKERS:
+        parser.error(f"these lives may need more than {SPARE_WORKERS} machines; lower --seconds or --speed")
     with Console(stderr=True).status("sleeping"), tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
-        figures = asyncio.run(measure(Path(directory), options))
+        figures = asyncio.run(measure(Path(directory), case, options))
     if options.json:
-        print(json.dumps({"machine": machine_line(), **vars(options), **figures}))
-        return
-    own_rate = f"{figures['own_games_per_s']:.1f} games a second"
-    print(
-        f"{machine_line()}\n{options.cards} cards, {options.generations} generations, mean load {figures['load']:.1f}"
-    )
-    print(f"{figures['share']:.1%} of the engine's own {own_rate}")
-    for cause, share in figures["losses"].items():
-        print(f"{share:6.1%} {cause}")
-    print(f"{figures['games']:,} games were trained on, and {figures['unused_games']:,} were not")
-    print(f"lag at a game's first training: {figures['lag_mean']:.2f} on average, and at most {figures['lag_max']}")
+        print(json.dumps({"machine": machine_line(), **vars(options), "speed": case.speed, **figures}))
+    else:
+        show(figures)
 
 
 if __name__ == "__main__":

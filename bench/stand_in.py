@@ -1,4 +1,4 @@
-"""A program that sleeps as a GPU computes. ``bench.engine`` runs it alone, and as the stages of a game.
+"""A program that sleeps as a GPU computes. ``bench.engine`` runs it as the stages of a game.
 
 It imports nothing of ringraft, so that it starts at once.
 """
@@ -6,9 +6,12 @@ It imports nothing of ringraft, so that it starts at once.
 from __future__ import annotations
 
 import heapq
+import itertools
 import json
+import math
 import os
 import random
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -18,7 +21,7 @@ from typing import Any, NamedTuple
 PARALLEL_GAMES = 256
 SIGMA = 0.3
 """Game lengths are log-normal."""
-TRAINING_S = 5
+POLL_S = 0.05
 WIN_SHARE = 0.6
 """Of a newer model, so that each passes its gate."""
 
@@ -31,22 +34,28 @@ class Engine(NamedTuple):
     evaluations: int
     """The mean length of a game."""
     start_s: float
+    training_s: float
+
+    def faster(self, factor: float) -> Engine:
+        batch_ms, position_ms, evaluations, start_s, training_s = self
+        return Engine(batch_ms / factor, position_ms / factor, evaluations, start_s / factor, training_s / factor)
 
 
 ENGINES = {
-    # Fitted to KataGo's benchmark of a large network on an RTX 4090 (KataGo's issue 1041). Real games are far longer.
-    "large": Engine(batch_ms=8.6, position_ms=0.24, evaluations=40, start_s=0),
+    # Fitted to KataGo's benchmark of a large network on an RTX 4090 (KataGo's issue 1041), and to the 400 games an
+    # hour that each card played in KataGo's main run (arXiv 1902.10565). The times of start and training are assumed.
+    "large": Engine(batch_ms=8.6, position_ms=0.24, evaluations=32_900, start_s=30, training_s=1800),
     # Not fitted to a measurement. Its games are about as long as those of the example for Connect Four.
-    "small": Engine(batch_ms=1, position_ms=0.01, evaluations=1500, start_s=3),
+    "small": Engine(batch_ms=1, position_ms=0.01, evaluations=1500, start_s=3, training_s=25),
 }
 
 
-def schedule(engine: Engine, games: int, seed: int) -> Iterator[float]:
+def schedule(engine: Engine, games: float, seed: int) -> Iterator[float]:
     """Yield the seconds after the start at which the games end. A new game takes the place of each that has ended."""
     rng = random.Random(seed)
     last_evaluations: list[int] = []
     evaluation, started, elapsed_s = 0, 0, engine.start_s
-    for _ in range(games):
+    while last_evaluations or started < games:
         while started < games and len(last_evaluations) < PARALLEL_GAMES:
             length = round(engine.evaluations * rng.lognormvariate(-(SIGMA**2) / 2, SIGMA))
             heapq.heappush(last_evaluations, evaluation + max(1, length))
@@ -57,51 +66,68 @@ def schedule(engine: Engine, games: int, seed: int) -> Iterator[float]:
         yield elapsed_s
 
 
-def play(engine: Engine, games: int, seed: int) -> Iterator[float]:
-    """Sleep through the games, and yield the time at which each ended. A late wake-up delays no later game."""
-    begun_s = time.monotonic()
-    for elapsed_s in schedule(engine, games, seed):
-        time.sleep(max(0.0, begun_s + elapsed_s - time.monotonic()))
-        yield time.monotonic()
+class Program:
+    """One run of a stage. It notes what it does in a journal that all programs share."""
 
+    def __init__(self, journal: str, engine: str, speed: str, file_s: str, run: str) -> None:
+        self._journal, self._run = Path(journal), run
+        self._engine, self._file_s = ENGINES[engine].faster(float(speed)), float(file_s)
+        self._begun_s = time.monotonic()
 
-def note(journal: Path, **fields: Any) -> None:
-    """Add a line about this program to the file that all programs share. The workers' directories lie beside it."""
-    card = Path(os.environ["RINGRAFT_OUTPUT_DIR"]).relative_to(journal.parent).parts[0]
-    line = {"pid": os.getpid(), "card": card, "at_s": time.monotonic(), **fields}
-    with journal.open("a") as file:
-        file.write(json.dumps(line) + "\n")
+    def selfplay(self, seed: str, out: str, models: str, games: str = "inf") -> None:
+        """Write the finished games to a file every ``file_s``, and after SIGTERM. Without ``games`` it never ends."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+        self._note("selfplay")
+        ends_s = schedule(self._engine, float(games), int(seed))
+        next_end_s, total = next(ends_s), 0
+        for number in itertools.count(1):
+            left_s = self._begun_s + number * (self._file_s if games == "inf" else POLL_S) - time.monotonic()
+            is_stopped = signal.sigtimedwait({signal.SIGTERM}, max(0.0, left_s)) is not None
+            count = 0
+            while next_end_s <= time.monotonic() - self._begun_s:
+                next_end_s, count = next(ends_s, math.inf), count + 1
+            total += count
+            is_last = is_stopped or next_end_s == math.inf
+            if games == "inf" and count:
+                print(json.dumps({"file": self._write(out, number, count, models), "games": count}), flush=True)
+            elif games != "inf" and is_last and total:
+                self._write(out, number, total, models)
+                print(json.dumps({"games": total}))
+            if is_last:
+                return self._note("end")
 
+    def train(self, out: str, files_list: str, model: str = "") -> None:
+        generation = generation_of(model) + 1
+        window = [json.loads(Path(path).read_text()) for path in Path(files_list).read_text().splitlines()]
+        self._note("train", generation=generation, window=window)
+        time.sleep(self._engine.training_s)
+        Path(out, "model").write_text(f"{generation} {self._run}")
 
-def selfplay(journal: Path, engine: Engine, games: str, seed: str, out: str, model: str = "") -> None:
-    note(journal, stage="selfplay", games=int(games), generation=generation_of(model))
-    list(play(engine, int(games), int(seed)))
-    Path(out, "games").write_text(str(os.getpid()))
-    note(journal, stage="end")
+    def match(self, games: str, seed: str, candidate: str, opponent: str) -> None:
+        count = int(games)
+        self._note("match", games=count)
+        time.sleep(max(0.0, self._begun_s + max(schedule(self._engine, count, int(seed))) - time.monotonic()))
+        wins = round(count * (0.5 if generation_of(candidate) == generation_of(opponent) else WIN_SHARE))
+        print(json.dumps({"wins": wins, "draws": 0, "losses": count - wins, "distinct": count}))
+        self._note("end")
 
+    def _write(self, out: str, number: int, games: int, models: str) -> str:
+        """Write a file's id, its games and the generation that played. Return its name."""
+        current = max(Path(models).glob("*/model"), default="") if os.path.isdir(models) else models
+        name = f"{os.getpid()}-{number}"
+        Path(out, name).write_text(json.dumps([name, games, generation_of(str(current))]))
+        return name
 
-def train(journal: Path, _engine: Engine, out: str, files_list: str, model: str = "") -> None:
-    generation = generation_of(model) + 1
-    pids = [int(Path(path).read_text()) for path in Path(files_list).read_text().splitlines()]
-    note(journal, stage="train", generation=generation, window=pids)
-    time.sleep(TRAINING_S)
-    Path(out, "model").write_text(str(generation))
-
-
-def match(journal: Path, engine: Engine, games: str, seed: str, candidate: str, opponent: str) -> None:
-    count = int(games)
-    note(journal, stage="match", games=count, generation=generation_of(candidate))
-    list(play(engine, count, int(seed)))
-    wins = round(count * (0.5 if generation_of(candidate) == generation_of(opponent) else WIN_SHARE))
-    print(json.dumps({"wins": wins, "draws": 0, "losses": count - wins, "distinct": count}))
-    note(journal, stage="end")
+    def _note(self, stage: str, **fields: Any) -> None:
+        line = {"pid": os.getpid(), "run": self._run, "stage": stage, "at_s": time.monotonic(), **fields}
+        with self._journal.open("a") as file:
+            file.write(json.dumps(line) + "\n")
 
 
 def generation_of(model: str) -> int:
     """Return the number in a model's file; 0 for no model, or for a fixed agent."""
-    return int(Path(model).read_text()) if Path(model).is_file() else 0
+    return int(Path(model).read_text().split()[0]) if Path(model).is_file() else 0
 
 
 if __name__ == "__main__":
-    stages: dict[str, Any] = {"selfplay": selfplay, "train": train, "match": match}
-    stages[sys.argv[1]](Path(sys.argv[2]), ENGINES[sys.argv[3]], *sys.argv[4:])
+    getattr(Program(*sys.argv[2:7]), sys.argv[1])(*sys.argv[7:])

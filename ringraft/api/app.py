@@ -69,7 +69,18 @@ from ringraft.api.training import (
     result_imports,
 )
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
+from ringraft.api.work import (
+    campaigns,
+    compare,
+    groups,
+    locks,
+    offline,
+    output,
+    output_sync,
+    policy,
+    schedules,
+    search,
+)
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds

@@ -181,6 +181,11 @@ class Kind(StrEnum):
         Area.TRAINING,
         "A stage [never opened](../game-yaml.md#inputs-that-are-never-opened) its model or its games.",
     )
+    ITEMS_LOST = (
+        "items_lost",
+        Area.TRAINING,
+        "A stage's items are [too long for its machines](../training.md#the-size-of-items), or often lost with them.",
+    )
     OPPONENT_FAILS = (
         "opponent_fails",
         Area.TRAINING,

@@ -22,11 +22,14 @@ ITEMS_PER_GENERATION: Final = 8
 """A generation has this many full items by default. Its matches then take under 5% of the time."""
 
 
-def item_games(parallel_games: int | None) -> int:
-    """Return the games of a full item of a stage that plays so many at once. None stands for an undeclared number."""
+def item_games(parallel_games: int | None, *, is_continuous: bool = False) -> int:
+    """Return the games of a full item of a stage that plays so many at once. None stands for an undeclared number.
+
+    A continuous stage goes on from one item to the next, so its items need not be large.
+    """
     if parallel_games is None:
         return GAMES_PER_ITEM
-    return min(GAMES_MAX, max(GAMES_PER_ITEM, BATCHES_PER_ITEM * parallel_games))
+    return min(GAMES_MAX, max(GAMES_PER_ITEM, (1 if is_continuous else BATCHES_PER_ITEM) * parallel_games))
 
 
 def default_generation(game: Declaration, request: Mapping[str, Any]) -> dict[str, int]:
@@ -38,5 +41,7 @@ def default_generation(game: Declaration, request: Mapping[str, Any]) -> dict[st
         return {}
     settings = LoopSettings.of(request)
     games = ITEMS_PER_GENERATION * (settings.games_per_item or game.item_games["selfplay"])
+    if game.is_continuous:
+        games = ITEMS_PER_GENERATION * item_games(game.parallel_games["selfplay"])
     games = min(games, settings.lead_games or games, settings.window_games or games)
     return {"num_games": games} if games > settings.num_games else {}

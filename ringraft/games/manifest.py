@@ -67,12 +67,13 @@ NUMBER: Final = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]{0,30}|\.[0-9]{1,30})([eE]
 WINDOW: Final = ("files", "files_dir", "files_list")
 TOTALS: Final = ("total_games", "total_rows")
 PATTERNS_MAX: Final = 64
+REPORT_S_DEFAULT, REPORT_S_MAX = 60, 3600
 SIMULATIONS: Final = {role: f"{role}_simulations" for role in ("candidate", "opponent", "agents")}
 """For each placeholder of a match's players, the one that has their search budgets."""
 _OF_OTHER_SEATS: Final = frozenset({"opponent", "agents", SIMULATIONS["opponent"], SIMULATIONS["agents"]})
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
-    "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE),
+    "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE, "models_dir"),
     "train": ("model", "opponent", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
     "match": (*SIMULATIONS, *SIMULATIONS.values(), "num_games", "first_game", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
@@ -85,6 +86,13 @@ LISTS: Final = ("files", "agents", SIMULATIONS["agents"])
 """Placeholders that become several arguments."""
 PER_ITEM: Final = ("seed", "first_game", "out", *WINDOW, *TOTALS, "weights")
 """Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
+
+_NOT_CONTINUOUS: Final = {
+    "num_games": "it plays until it is stopped; leave it out",
+    "opponent": "a league's opponent differs for each item; leave it out, or remove 'continuous: true'",
+    "metrics": 'that file belongs to one item; report numbers as "stats" in the line of a file',
+}
+"""The placeholders that continuous self-play cannot have, with the reason."""
 
 _AGENT: Final = String(AGENT_CHARS_MAX, 1, r"^(?![0-9a-fA-F]{64}\Z)[A-Za-z0-9][A-Za-z0-9._-]*$", "an agent's name")
 _VARIABLE: Final = String(BYTES_MAX, 1, r"^[A-Za-z_][A-Za-z0-9_]*$", "a variable's name")
@@ -131,6 +139,12 @@ _PARALLEL_GAMES: Final = Field(
 )
 OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     "selfplay": {
+        "continuous": Field(Boolean(), "With true, the command plays until it is stopped, and announces its files."),
+        "report_s": Field(
+            Number(1, REPORT_S_MAX),
+            f"How often a continuous stage's files go to the dataset. Default: {REPORT_S_DEFAULT}.",
+            fix="write seconds, without a unit",
+        ),
         "parallel_games": _PARALLEL_GAMES,
         "opponent": _OPPONENT,
         "data": Field(
@@ -269,6 +283,9 @@ class Stage:
     """For ``selfplay`` and ``match``: how many games the command plays at once, if game.yaml says so."""
     stable_names: bool = False
     """For ``train``: whether the names in ``{files_dir}`` come from the files' hashes, and not from their order."""
+    continuous: bool = False
+    """For ``selfplay``: whether the command plays until it is stopped."""
+    report_s: float = REPORT_S_DEFAULT
 
     @property
     def asks_for_gpu(self) -> bool:
@@ -369,6 +386,10 @@ class Manifest:
         return 2 * self.rounds.games
 
     @property
+    def is_continuous(self) -> bool:
+        return "selfplay" in self.stages and self.stages["selfplay"].continuous
+
+    @property
     def has_state(self) -> bool:
         """Whether each training leaves a directory to the next."""
         return "train" in self.stages and "state" in self.stages["train"].placeholders
@@ -401,7 +422,11 @@ def declaration_of(game: Manifest) -> Declaration:
         gate=game.gate,
         weights=tune.weights if tune else None,
         parallel_games=game.parallel_games,
-        item_games={stage: item_games(games) for stage, games in game.parallel_games.items()},
+        item_games={
+            stage: item_games(games, is_continuous=game.stages[stage].continuous)
+            for stage, games in game.parallel_games.items()
+        },
+        is_continuous=game.is_continuous,
         seats=game.rounds.seats if game.rounds else 0,
         round_games=game.round_games,
     )
@@ -488,7 +513,8 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
     placeholders = {each for argument in command for each in commands.placeholders(argument)}
     if fields.get("warm"):
         # A state makes trainings wait for each other, so a warm command too must ask for it.
-        offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
+        offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2}
+        offered -= {"state", "models_dir"}
         if name in LEAGUE_STAGES and not fields.get("opponent"):
             offered.remove("opponent")
         if name == "match" and max(players) == 1:
@@ -512,6 +538,8 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         simulations=fields.get("simulations"),
         parallel_games=fields.get("parallel_games"),
         stable_names=fields.get("stable_names", False),
+        continuous=fields.get("continuous", False),
+        report_s=fields.get("report_s", REPORT_S_DEFAULT),
     )
 
 
@@ -579,6 +607,7 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     yield from _board_faults(game)
     yield from _league_faults(game)
+    yield from _continuous_faults(_map_at(game, "selfplay"))
     yield from ((name, f"{fault}; see {HOW_TO}") for name, fault in _rounds_faults(game))
     params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
     yield from _simulations_faults(_map_at(game, "match"), params, is_solo=game.get("players") == [1])
@@ -632,6 +661,25 @@ def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if not any(stage.get("opponent") or _names_opponent(stage) for stage in stages.values()):
         for name in LoopSettings.of(_map_at(game, "loop")).league_names:
             yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
+
+
+def _continuous_faults(selfplay: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    used = _named_placeholders(selfplay) or set()
+    if selfplay.get("continuous", False) is False:
+        fix = "add 'continuous: true' under selfplay"
+        if "report_s" in selfplay:
+            yield "selfplay.report_s", f"has no effect unless the stage is continuous; {fix}, or remove it"
+        if "models_dir" in used:
+            yield (
+                "selfplay.command",
+                f"has {{models_dir}}, which is only for a continuous stage; {fix}, or use {{model}}",
+            )
+        return
+    if selfplay.get("warm") is True:
+        yield "selfplay.warm", "is true, but a continuous stage keeps running anyway, and reads no lines; remove it"
+    for name, why in _NOT_CONTINUOUS.items():
+        if name in used:
+            yield "selfplay.command", f"has {{{name}}}, which a continuous stage cannot have, because {why}"
 
 
 def _rounds_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

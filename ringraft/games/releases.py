@@ -36,6 +36,7 @@ ADDED_IN: Final = {
         "match.{agents_simulations}",
     ),
     7: ("selfplay.parallel_games", "match.parallel_games", "points", "match.deals_per_round", "train.stable_names"),
+    8: ("selfplay.continuous", "selfplay.report_s", "selfplay.{models_dir}"),
 }
 """The fields and placeholders that each release added. The settings under ``loop`` declare their own ``since``."""
 _RELEASE_OF: Final = {

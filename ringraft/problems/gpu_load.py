@@ -130,12 +130,15 @@ def _underused(tables: Tables, loop: LoopRecord, mean: Sample) -> Problem | None
     is_small = mean.item_games <= GAMES_PER_ITEM if parallel_games is None else mean.item_games < parallel_games
     if mean.percent < BUSY_PERCENT_MIN:
         figure = f"their load is {mean.percent:.0f} %"
-    elif is_small and mean.power_percent is not None and mean.power_percent < BUSY_PERCENT_MIN:
+    elif (
+        is_small and not game.is_continuous and mean.power_percent is not None and mean.power_percent < BUSY_PERCENT_MIN
+    ):
         figure = f"they draw {mean.power_percent:.0f} % of their power limit"
     else:
         return None
     training = Training(tables, loop.key, loop, is_running=True)
-    cause = f"{figure} while self-play runs, in items of up to {mean.item_games:,} games"
+    sizes = "" if game.is_continuous else f", in items of up to {mean.item_games:,} games"
+    cause = f"{figure} while self-play runs{sizes}"
     fix = _fix(training, loop, game.declaration, mean.item_games)
     return training.problem(Kind.GPUS_UNDERUSED, WARNING, "leaves its GPUs mostly idle", cause, fix)
 
@@ -143,6 +146,8 @@ def _underused(tables: Tables, loop: LoopRecord, mean: Sample) -> Problem | None
 def _fix(training: Training, loop: LoopRecord, declaration: Declaration, item_games: int) -> str:
     share = "give it more CPUs, or let items share a card with a smaller gpu count in selfplay.requirements"
     see_load = "see the load with ringraft status"
+    if declaration.is_continuous:
+        return f"let it play more games at once, or {share}; {see_load}"
     full_games, settings = declaration.item_games.get("selfplay"), settings_of(loop)
     if full_games is None:
         changes = "add the line 'parallel_games: N' that game check prints, and add the game again"

@@ -29,6 +29,7 @@ from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaim, WaitingClaims
 from ringraft.responses.work import WorkItem
 from ringraft.scheduling import claims, copies
+from ringraft.scheduling.slots import Slots
 from ringraft.state.commands import Claim
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
@@ -103,6 +104,8 @@ class Replica:
         self._waiters_max = waiters_max
         self._waiters = 0
         self._waiting_claims = WaitingClaims()
+        self.slots = Slots()
+        """Only the leader uses it."""
         self._finals: dict[str, list[asyncio.Future[None]]] = {}
         self._indexes: list[tuple[int, int, asyncio.Future[None]]] = []
         self._tickets = itertools.count()
@@ -231,7 +234,7 @@ class Replica:
 
         A command that not every voter supports is rejected here, because the leader may not support it either.
         """
-        if type(command.op) is Claim and self.machine.tables.loops:
+        if type(command.op) is Claim and (self.machine.tables.loops or self.machine.tables.campaigns):
             command = self.advised(command)
         self.pending += 1
         try:
@@ -254,7 +257,8 @@ class Replica:
         assert isinstance(command.op, Claim)
         if self._log().brief_status().role is not Role.LEADER:
             return command
-        return Command(claims.advise(self.machine.tables, command.op, self.log_now_ms()), command.key)
+        tables, log_ms = self.machine.tables, self.log_now_ms()
+        return Command(self.slots.advise(tables, claims.advise(tables, command.op, log_ms), log_ms), command.key)
 
     async def claim(self, command: Command, *, deadline_s: float, wait_s: float) -> Outcome:
         """Propose a claim. If it gets nothing, wait up to ``wait_s`` seconds for work and propose it again.

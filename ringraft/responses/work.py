@@ -162,6 +162,14 @@ class Claimed(TypedDict):
     reasons: dict[str, int]
 
 
+class Successor(TypedDict):
+    action: Literal["keep", "next", "stop"]
+    why: str | None
+    """The reason for a stop."""
+    item: WorkItem | None
+    """The next item, which is leased to the same node."""
+
+
 class Started(TypedDict):
     status: Literal["running"]
 

@@ -56,7 +56,7 @@ def _smaller_items(tables: Tables, worker: str) -> Iterator[tuple[str, int]]:
         own = speeds.timings_of(tables, worker, usual[-1].kind) if usual else []
         if own and min(timing.game_ms for timing in own) >= speeds.SLOWER * speeds.game_ms(usual):
             game = game_of(tables, SELFPLAY, loop.class_key)
-            if game is not None and game.declaration.plays_in_batches("selfplay"):
+            if game is not None and (game.is_continuous or game.declaration.plays_in_batches("selfplay")):
                 continue
             part = max(SMALLEST_PART, speeds.game_ms(usual) / speeds.game_ms(own))
             yield loop_id, max(1, int(part * loop.order.play.item_units))

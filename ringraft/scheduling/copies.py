@@ -26,6 +26,7 @@ from ringraft.state.queue.scheduling.policy import is_drained, is_quarantined, r
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import is_awaited
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.timings import SELFPLAY, Size, size_of
@@ -65,6 +66,8 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
         new = first.spec.new
         if (work_types is not None and new.work_type not in work_types) or not _is_active(tables, first):
             continue
+        if is_continuous(tables, first):
+            continue  # A copy would start an engine, and stop it before its first games end.
         if (worker, new.work_type) in tables.worker_faults or not can_start(tables, first.spec.shape, spare):
             continue
         behind += hangs.hung_among(tables, items, log_ms)

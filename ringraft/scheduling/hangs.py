@@ -21,6 +21,7 @@ from ringraft.state.queue.decide.time import TIME_OUT_SINCE
 from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
@@ -89,8 +90,11 @@ def _retry_limit_ms(tables: Tables, item: Item) -> int:
 
 
 def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
-    """Return the usual time of such an item, or the worker's own if that is longer. None without predecessors."""
-    usual_ms = speeds.usual_ms(tables, item)
+    """Return the usual time of such an item, or the worker's own if that is longer. None without predecessors.
+
+    An item that starts an engine takes far longer than those that follow it. Its worker notices a later hang.
+    """
+    usual_ms = None if is_continuous(tables, item) else speeds.usual_ms(tables, item)
     if usual_ms is None:
         return None
     own_times_ms = speeds.times_ms(tables, speeds.timings_of(tables, worker, size_of(tables, item).kind), item)

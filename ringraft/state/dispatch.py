@@ -62,6 +62,7 @@ from ringraft.state.training.decide import (
     protection,
     result_exclusion,
     rollback,
+    successor,
     volume,
 )
 
@@ -73,7 +74,7 @@ _MODULES = (
     *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(agent_name, controller, league, protection, result_exclusion, pool, schedule, notice, traffic, volume),
-    deletion,
+    *(deletion, successor),
 )
 """The modules that have functions marked ``@decides``."""
 

@@ -151,6 +151,8 @@ class Executor:
     """For a game's stage: returns the inputs that the item with this config must open, by their role."""
     warm: bool | Callable[[Path], bool] = False
     """Whether the process is kept between items. A function reads that from the directory of the item's bundle."""
+    continuous: Callable[[Path], bool] | None = None
+    """Reads from the directory of the item's bundle whether the program is an engine (``process/continuous.py``)."""
 
     def bundle_of(self, item: Mapping[str, Any]) -> str | None:
         """The cache key of the bundle that the item runs in, if any."""

@@ -22,6 +22,22 @@ Inputs = Mapping[str, Sequence[Path]]
 """By each input's name, its files and directories, the likeliest to be read first. Any one file counts."""
 UNREAD_INPUTS: Final = "unread_inputs"
 """The key of a checked item's result that lists the roles of the inputs which its program never opened."""
+ENGINE_OUT, ENGINE_MODELS = "games", "models"
+"""The ``{out}`` and the ``{models_dir}`` of continuous self-play, which lie beside its working directory."""
+MODEL_HASH_CHARS: Final = 16
+"""The name of a model's directory there ends with this much of its SHA-256."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stream:
+    """How an item takes its games from continuous self-play. The ``Output`` has the item's result."""
+
+    model: str | None
+    """The SHA-256 of the model that is now the current one."""
+    switches_models: bool
+    num_games: int
+    report_s: float
+    is_data: Callable[[str], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +55,7 @@ class Command:
     """What the command should open."""
     seed: int | None = None
     """The ``{seed}`` in its arguments or its request, for the log."""
+    stream: Stream | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +69,8 @@ class Output:
     """True if that object was over the size limit."""
     opened: Mapping[str, bool | None] = field(default_factory=dict)
     """Whether each of the inputs has been opened so far, or None if that is unknown. Empty for an unchecked item."""
+    was_stopped: bool = False
+    """True if the command has exited with 0 after SIGTERM. Only self-play gets such an output."""
 
 
 Steps = Generator[Command, Output, T]

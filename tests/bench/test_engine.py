@@ -1,34 +1,32 @@
-import json
-
 import pytest
 
 from bench import engine, stand_in
 
 
-def test_the_stand_in_takes_the_time_of_its_batches(monkeypatch):
+@pytest.fixture
+def steady(monkeypatch):
+    """An engine whose 256 games end together, 29.6 s after its start and then every 26.6 s."""
     monkeypatch.setattr(stand_in, "SIGMA", 0)
-    ends_s = list(stand_in.schedule(stand_in.Engine(10, 1, evaluations=100, start_s=3), 256 + 40, seed=0))
+    return stand_in.Engine(10, 1, evaluations=100, start_s=3, training_s=0)
+
+
+def test_the_stand_in_takes_the_time_of_its_batches(steady):
+    ends_s = list(stand_in.schedule(steady, 256 + 40, seed=0))
     assert ends_s == pytest.approx([3 + 26.6] * 256 + [3 + 26.6 + 5] * 40)
 
 
-def test_matches_gaps_stopped_programs_and_unused_games_count_as_losses():
-    def program(pid, stage, start_s, end_s, card="w1", **fields):
-        lines = [{"pid": pid, "card": card, "at_s": start_s, "stage": stage, "generation": 0, **fields}]
-        return lines if end_s is None else [*lines, {"pid": pid, "stage": "end", "at_s": end_s}]
+def test_alone_the_engine_loses_its_last_file_only_on_a_machine_that_vanishes(steady):
+    assert engine.games_alone(steady, [engine.Life(58.0, has_vanished=False)], file_s=10) == 512
+    assert engine.games_alone(steady, [engine.Life(58.0, has_vanished=True)], file_s=10) == 256
 
+
+def test_the_lag_is_that_of_a_game_s_first_training_and_matches_count_until_the_end():
     lines = [
-        *program(1, "selfplay", 0, 10, games=100),
-        *program(2, "selfplay", 10, 19, games=100),
-        *program(3, "train", 19, None, card="w2", generation=1, window=[2]),
-        *program(4, "selfplay", 20, None, games=100),
-        *program(5, "selfplay", 25, 35, games=100),
-        *program(6, "train", 35, None, card="w2", generation=2, window=[2, 5]),
-        *program(7, "match", 35, 50, games=40, generation=2),
-        *program(8, "selfplay", 50, 60, games=100),
-        *program(9, "match", 60, 70, games=40, generation=3),
-        *program(10, "selfplay", 70, None, games=100),
+        {"pid": 1, "stage": "selfplay", "at_s": 0},
+        {"pid": 2, "stage": "train", "at_s": 10, "generation": 1, "window": [["a", 100, 0]]},
+        {"pid": 3, "stage": "train", "at_s": 20, "generation": 2, "window": [["a", 100, 0], ["b", 300, 0]]},
+        {"pid": 4, "stage": "match", "at_s": 30},
+        {"pid": 4, "stage": "end", "at_s": 60},
     ]
-    figures = engine.account(engine.read_programs("\n".join(map(json.dumps, lines))), 2, own_games_per_s=20)
-    assert figures["share"] == 10 / 50
-    assert list(figures["losses"].values()) == pytest.approx([19 / 50, 15 / 50, 1 / 50, 5 / 50])
-    assert (figures["games"], figures["unused_games"], figures["lag_mean"], figures["lag_max"]) == (200, 100, 0.5, 1)
+    figures = engine.account(lines, card_s=100, end_s=50)
+    assert figures == {"match_share": 0.2, "starts": 1, "trainings": 2, "lag_mean": 0.75, "lag_max": 1}

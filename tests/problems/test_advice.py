@@ -361,6 +361,14 @@ async def stalled_loops(run):
     yield listed(run, "loop_stalled")
 
 
+@example("items_lost")
+async def lost_items(run):
+    loop = (await run.start("endless"))["id"]
+    for attempts_ms in (((-9, -9, 9), (), ()), ((), (-9, -9), ()), ((), (), (-9, -9))):
+        put(run, "usage", loop, replace(run.tables.loop_usage[loop], attempts_ms=attempts_ms))
+        yield listed(run, "items_lost")
+
+
 @example("opponent_fails")
 async def failing_opponent(run):
     with tempfile.TemporaryDirectory() as directory:

@@ -27,6 +27,7 @@ from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
+from ringraft.problems.short_lives import of_short_lives
 from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
 from ringraft.responses.cluster import Problems
@@ -104,6 +105,7 @@ def include_sources(service: Service) -> None:
         strength=of_strength,
         gates=of_gates,
         leagues=of_leagues,
+        short_lives=of_short_lives,
         lineages=of_lineages,
         outliers=lambda tables: of_outliers(tables, node.results.recent.suspects if node.results else ()),
         loops=lambda tables: of_loops(service, tables),

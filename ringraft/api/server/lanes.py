@@ -36,7 +36,8 @@ RAFT: Final = Lane(
 """Opens Raft's connections, whose messages never wait. A refused probe could get the node restarted."""
 RENEWALS: Final = Lane("renewals", 16, 1.0, 1, _posts("/work/renew", "/work/reclaim", "/lease/renew"), is_vital=True)
 RESULTS: Final = Lane(
-    "results", 16, 1.0, 1, _posts("/work/start", "/work/complete", "/work/fail", "/work/release", "/work/checkpoint"),
+    "results", 16, 1.0, 1,
+    _posts("/work/start", "/work/complete", "/work/fail", "/work/release", "/work/checkpoint", "/work/successor"),
     is_vital=True, waits_for_log=True,
 )  # fmt: skip
 HEARTBEATS: Final = Lane("heartbeats", 4, 0.5, 1, _posts("/nodes/heartbeat"), is_vital=True)

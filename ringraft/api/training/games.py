@@ -184,6 +184,7 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
         boards=tuple(game.boards),
         has_first_game=game.has_first_game,
         trainer_plays=game.trainer_plays,
+        is_continuous=game.is_continuous,
     )
     return op.needing(game.oldest_release)
 

@@ -40,6 +40,7 @@ from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
 from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
+from ringraft.problems import short_lives
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.run_key import RunKey
@@ -70,6 +71,7 @@ from ringraft.training.history.stalls import why_waits_for_training
 from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
+from ringraft.training.planners.standing import Standing
 
 BODY = replace(loop.BODY, fields={**league.taking_names(loop.BODY.fields), **continuation.FIELDS, **added_seeds.FIELDS})
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
@@ -197,7 +199,9 @@ class Loops(plans.Plans):
             origins = default_origins(settings, game.loop_defaults, call.body)
         else:
             origins = {name: "as the run had it before" for name in SIZES if name not in call.body}
-        return [*size_warnings(settings, game, items_at_once, origins), *match_warnings(settings, game)]
+        item_games = loop.Loop.of(config, standing=Standing(item_games=game.item_games)).games_per_item
+        too_long = short_lives.start_warnings(tables, self._key(config), game.variant(config), item_games)
+        return [*size_warnings(settings, game, items_at_once, origins), *match_warnings(settings, game), *too_long]
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
         has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))

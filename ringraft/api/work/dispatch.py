@@ -168,7 +168,7 @@ class Dispatcher:
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         command = call.command
-        if type(command.op) is Claim and node.replica.machine.tables.loops:
+        if type(command.op) is Claim and (node.replica.machine.tables.loops or node.replica.machine.tables.campaigns):
             command = node.replica.advised(command)
         future = node.consensus.propose(command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         if call.span.context:

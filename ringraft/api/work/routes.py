@@ -14,6 +14,7 @@ from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Handler, Reply, Route
 from ringraft.api.server.verbs import Submission
+from ringraft.api.work import successors
 from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
 from ringraft.api.work.websocket import work_stream
 from ringraft.archive.folding import removed_until
@@ -351,6 +352,7 @@ def _claim_routes(submission: Submission) -> list[Route]:
 def _lease_routes(submission: Submission) -> list[Route]:
     verb, of_lease = partial(_verb_route, submission), ("not_found", *DECIDED)
     return [
+        *successors.routes(),
         verb("start", "Mark an ASSIGNED item as RUNNING", BY_TOKEN,
              Answer(200, "The item is RUNNING.", Started), *of_lease),
         verb("renew", "Extend leases, report progress and receive cancellations",

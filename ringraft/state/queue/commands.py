@@ -69,6 +69,9 @@ class Claim(Op):
     """Set by the leader: (loop id, games) for the endless loops that should make smaller items for this node."""
     held: Annotated[tuple[str, ...], Since(9, is_hint=True)] = ()
     """The items that the node still runs or has yet to report. The claim is refused if such a lease has expired."""
+    skipped_campaigns: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
+    skipped_variants: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
+    """Set by the leader: the campaigns, and the variants' queued self-play, that have their share of the slots."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)

@@ -92,7 +92,7 @@ class Answers(TrainingTables):
         return None
 
     def item_maker(self, op: Claim, at: EntryContext, spare: FreeCapacity) -> CampaignItemFactory | None:
-        if not self.campaigns:
+        if not self.campaigns and not op.skipped_variants:
             return None
         factory = legacy_campaigns.FACTORIES.get(self.version, CampaignItemFactory)
         return factory(self, op, at, spare)

@@ -22,6 +22,7 @@ from ringraft.state.training.books import Books
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
 from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
+from ringraft.state.training.continuous import SELFPLAY
 from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
 from ringraft.state.training.loops import loop_id_of
@@ -66,6 +67,10 @@ class CampaignItemFactory:
         A training that is kept for another worker is created at once, and waits in the queue.
         """
         tables = self._tables
+        if skipped := self._op.skipped_variants:
+            queues = {
+                key: one for key, one in queues.items() if key.work_type != SELFPLAY or key.variant not in skipped
+            }
         # While campaigns are held, only loops' trainings compete with queued items. An idle worker still gets any.
         is_throttled = bool(tables.held and queues)
         if is_throttled and not tables.loops:
@@ -74,7 +79,7 @@ class CampaignItemFactory:
         def has_item(campaign: CampaignRecord) -> bool:
             if is_throttled and not campaign.order.is_loop_training:
                 return False
-            return self._next_units(campaign) > 0
+            return campaign.name not in self._op.skipped_campaigns and self._next_units(campaign) > 0
 
         # Sort by age, because the table's order differs after a restore.
         for campaign in sorted(campaigns_awaiting_trainer(tables, self._spare), key=lambda campaign: campaign.born):
@@ -121,6 +126,10 @@ class CampaignItemFactory:
         spec = self._create(campaign)
         self._spare.take(spec.shape)
         return spec.id
+
+    def create_successor(self, campaign: CampaignRecord, units: int) -> Item:
+        """Create the campaign's next item for an engine that runs. It takes over that engine's capacity."""
+        return self.items[self._create(campaign, units).id]
 
     def _tally(self, campaign: CampaignRecord) -> TallyRecord:
         """Return the campaign's tally, with the items that this claim has created so far."""
@@ -203,9 +212,9 @@ class CampaignItemFactory:
 
     # -- creating an item ------------------------------------------------------------------------------------------
 
-    def _create(self, campaign: CampaignRecord) -> ItemSpec:
+    def _create(self, campaign: CampaignRecord, units: int | None = None) -> ItemSpec:
         """Create the campaign's next item, and count it in the campaign's tally."""
-        tally, units = self._tally(campaign), self._next_units(campaign)
+        tally, units = self._tally(campaign), units or self._next_units(campaign)
         position = self._at.added + len(self.items)
         assert position < SEQS_PER_ENTRY
         spec = ItemSpec(

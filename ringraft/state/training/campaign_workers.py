@@ -159,8 +159,12 @@ def _has_urgent_work(tables: TrainingTables, work_types: WorkTypes, spare: FreeC
     """Return whether the worker can start urgent work now, or is about to get some."""
     if _is_asked_for("evaluation", work_types) and _is_gate_step_due(tables):
         return True
-    shapes = [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, spare.node_id)]
-    return any(_is_for_worker(tables, shape, spare) for shape in shapes)
+    return any(is_for_worker(tables, shape, spare) for shape in urgent_shapes(tables, work_types, spare.node_id))
+
+
+def urgent_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str) -> list[ShapeKey]:
+    """Return the shapes of the urgent work that is ready, or due for a claim of this worker (lower-case id)."""
+    return [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, node_id)]
 
 
 def _is_gate_step_due(tables: TrainingTables) -> bool:
@@ -204,7 +208,7 @@ def _due_training_shapes(tables: TrainingTables, work_types: WorkTypes, node_id:
             yield shape._replace(target_node=trainer_for(tables, key_of(order), shape))
 
 
-def _is_for_worker(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:
+def is_for_worker(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:
     """Return whether the worker can start an urgent item of this shape now."""
     if shape.gang_size or not has_room(tables, spare.node_id, shape.work_type):
         return False

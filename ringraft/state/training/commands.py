@@ -439,6 +439,17 @@ class ExpireVolume(Op):
     sha256: bytes
 
 
+@command("grant_successor", since=12, is_keyed=True)
+class GrantSuccessor(Op):
+    """Pass a running item's slot on to the next item of its engine. Result: ``{claimed: [id], tokens: [token]}``."""
+
+    work_id: str
+    token: int
+    holder: str | None = None
+    queued: str = ""
+    """The id of that item. If empty, the running item's campaign creates it."""
+
+
 @command("add_game", since=6, is_keyed=True)
 class AddGame(Op):
     """Register a game, or a new version of it. Result: ``{status: added|exists, name, version}``."""
@@ -458,6 +469,7 @@ class AddGame(Op):
     trainer_plays: Annotated[bool, Since(10, is_hint=True)] = False
     needs_release_6: Annotated[bool, Since(10)] = False
     needs_release: Annotated[int, Since(11)] = 0
+    is_continuous: Annotated[bool, Since(12)] = False
 
     def needing(self, release: int) -> AddGame:
         """Return the command for a game that no earlier release can run (``GameRecord.oldest_release``).

@@ -1,6 +1,6 @@
 """What the completion of an item means for training.
 
-- Self-play adds its games to its run's dataset.
+- Self-play adds its games to its run's dataset. A user's item that was stopped early is followed by the rest.
 - A training adds its model and its trainer's state, and is followed by the model's gate (``gate_step``).
 - A plan's step may promote a model.
 
@@ -13,6 +13,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import msgpack
+
 from ringraft.state.legacy import ids
 from ringraft.state.model import NewItem, Origin, Purpose, Rejected
 from ringraft.state.payloads import unpacked_map
@@ -22,6 +24,7 @@ from ringraft.state.queue.decision import EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.questions import SequelChanges
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import loops
+from ringraft.state.training.continuous import CONTINUOUS_SINCE
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide import generation, health, play
 from ringraft.state.training.decide.dataset import with_played, with_trainer_state
@@ -29,11 +32,15 @@ from ringraft.state.training.decide.file import TRAINING, model_of, with_directo
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE, promoted, with_games
 from ringraft.state.training.gate_step import first_gate_step, replaces_follow_up
 from ringraft.state.training.records import TrainingTables
+from ringraft.state.training.results import UNPLAYED_GAMES, games_played
 
 COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
 TRAINING_TYPES = frozenset({GAMES, TRAINING, PLAN_TYPE})
 """The work types whose results can add games, add a model or promote one."""
+
+UNPLAYED_MAX = 1000
+"""It bounds the games that are played again for an item without ``num_games``, whose default is far lower."""
 
 VOTERS_PLANNERS = ("gauntlet", "loop", "tournament")
 
@@ -47,7 +54,7 @@ class Completion:
         self._op = op
         self._model = model_of(tables, item, op.result, op.artifacts)
         """The model that the item has trained, if any."""
-        self.then = self._gate_step()
+        self.then = self._gate_step() or self._unplayed_games()
         """The item to add in place of the worker's own follow-up, ``op.then``. None leaves that as it is."""
         self.is_planned = is_voters_step(item.spec.new)
         """Whether the follow-ups are the next step of a plan that the voters compute, and not the worker's choice."""
@@ -60,6 +67,25 @@ class Completion:
         if follow_up is not None and not replaces_follow_up(self._tables, self._item, follow_up):
             return None
         return first_gate_step(self._tables, self._item, self._model, self._new_games())
+
+    def _unplayed_games(self) -> NewItem | None:
+        """Return an item for the games that a user's self-play has left, because it was stopped.
+
+        A campaign and a loop ask for theirs again by themselves.
+        """
+        tables, spec = self._tables, self._item.spec
+        if tables.version < CONTINUOUS_SINCE or spec.new.work_type != GAMES or spec.new.game is None:
+            return None
+        if self._op.then is not None or spec.campaign is not None or loops.loop_id_of(tables, self._item):
+            return None
+        result, config = unpacked_map(self._op.result), unpacked_map(spec.new.config)
+        games = games_played(result, None)
+        left, asked = result.get(UNPLAYED_GAMES), games_played(None, config) or UNPLAYED_MAX
+        if type(left) is not int or games < 1 or not 0 < left < asked:
+            return None
+        config.pop("seed", None)  # It would repeat the same games.
+        packed = msgpack.packb(dict(sorted((config | {"num_games": left}).items(), key=lambda field: str(field[0]))))
+        return replace(spec.new, config=packed, work_id=None, depends_on=(), unique_key=None, game=None)
 
     def _new_games(self) -> int | None:
         """Return the new games that a campaign's training has taken; None unless a campaign counts them."""

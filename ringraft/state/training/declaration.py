@@ -54,6 +54,8 @@ class Declaration:
     """In a game for points or of one player, the players of one game. ``players`` then has the two sides of a round."""
     round_games: int = 1
     """The games that are really played for each round. Release 0.7 did not store it."""
+    is_continuous: bool = False
+    """Whether self-play runs until it is stopped."""
 
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""

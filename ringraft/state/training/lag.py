@@ -25,6 +25,7 @@ from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.continuous import is_report
 from ringraft.state.training.datasets import (
     USABLE_SINCE,
     Window,
@@ -177,5 +178,7 @@ def has_aging_games(tables: TrainingTables, loop: LoopRecord) -> bool:
     """Return whether an endless loop has unfinished self-play that ``is_aging``. Its oldest item tells."""
     assert loop.order is not None
     work_ids = tables.indexes.campaign_items.get(loops.campaign_id(loop.order.play), ())
-    oldest = min((tables.items[work_id] for work_id in work_ids), key=lambda item: item.spec.seq, default=None)
+    # The report of a machine that has vanished waits for a free slot, and would not have its own model's games.
+    items = (item for work_id in work_ids if (item := tables.items[work_id]).is_leased or not is_report(tables, item))
+    oldest = min(items, key=lambda item: item.spec.seq, default=None)
     return oldest is not None and is_aging(tables, loop, oldest)

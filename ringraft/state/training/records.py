@@ -507,6 +507,8 @@ class UsageRecord(Stored):
     """The time of all attempts at self-play, trainings and matches."""
     cost: Cost = NO_COST
     traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
+    attempts_ms: Annotated[tuple[tuple[int, ...], ...], Since(12)] = ()
+    """For the same stages, the times of the last attempts that completed. Negative for one that lost its machine."""
 
 
 class RunEnd(StrEnum):
@@ -804,6 +806,8 @@ class GameRecord(Stored):
     needs_release_6: Annotated[bool, Since(10)] = False
     needs_release: Annotated[int, Since(11)] = 0
     """Read ``oldest_release`` instead of this, ``needs_release_6``, ``has_loop_section`` or ``has_new_fields``."""
+    is_continuous: Annotated[bool, Since(12)] = False
+    """Whether its self-play runs until it is stopped (``training.continuous``)."""
 
     @property
     def declaration(self) -> Declaration:

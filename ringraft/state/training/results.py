@@ -26,6 +26,11 @@ SUSPECT = "it may have failed on {name}, the file {sha256} of its window"
 VIEWER_FILE = "games.viewer.jsonl"
 """The artifact with games for the dashboard's viewer. It is never training data."""
 
+PLAYED_BY = "played_by"
+"""In the result of continuous self-play, the games of each model. An artifact names its entry there, by default 0."""
+UNPLAYED_GAMES = "unplayed_games"
+"""In the result of self-play that was stopped early, the games that it lacks. Only a worker sets it."""
+
 Model = TypeVar("Model", bound=str | bytes)
 
 

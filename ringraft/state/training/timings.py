@@ -18,6 +18,7 @@ from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import CopyRecord, Grant, Item
+from ringraft.state.training.continuous import games_counted
 from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.league import LEAGUES_SINCE
@@ -92,6 +93,19 @@ def _hashed(*parts: object) -> int:
     return int.from_bytes(hashlib.sha256(msgpack.packb(parts)).digest()[:4], "big")
 
 
+def shows_speed(tables: TrainingTables, item: Item) -> bool:
+    """Return whether a completed item's time was that of its games.
+
+    It was not if the program was stopped, or if it is an engine that had only begun its first games.
+    """
+    games = games_counted(tables, item)
+    if games is None:
+        return True
+    assert item.end is not None
+    engine = unpacked_map(item.end.result).get("engine")
+    return games > 0 and isinstance(engine, dict) and engine.get("item") != 1 and "stopped" not in engine
+
+
 def time_completed(tables: TrainingTables, item: Item, at: EntryContext) -> dict[RecordId, Any]:
     """Return the records of a completed item's timing, for its worker and for its stage."""
     assert item.grant is not None
@@ -129,6 +143,7 @@ def _timing_of(tables: TrainingTables, item: Item, grant: Grant, end: TimingEnd,
     node = tables.nodes.get(grant.node_id.lower())
     share = WHOLE_GPU if node is None else share_of(new.requirements, node.capabilities, node.slots)
     kind, games = size_of(tables, item)
+    games = min(TOTAL_MAX, games_counted(tables, item) or games)
     took_ms = max(1, at.log_ms - grant.started_log_ms)
     return Timing(new.class_key, new.work_type, kind, games, took_ms, max(1, share), at.log_ms, end)
 

@@ -30,7 +30,7 @@ def size_warnings(
     ``items_at_once`` is the number of self-play items that the workers can run, or 0 if that is unknown.
     ``origins`` says where each value that the request lacks came from.
     """
-    if not game.plays_in_batches("selfplay") or settings.games_from:
+    if not game.plays_in_batches("selfplay") or settings.games_from or game.is_continuous:
         return
     origins = origins or {}
     for name, fault in _faults(settings, game, items_at_once, is_generation_given="num_games" not in origins):

@@ -51,6 +51,8 @@ class Progress(ConfigPart):
     played: int = 0
     ahead: int = 0
     """The games that were played for the current generation, and for the next one."""
+    is_short: bool = False
+    """Whether one of their items was stopped before it had its games."""
     window_files: int | None = None
     files: Sequence[str] | None = None
     files_left_out: int = 0

@@ -48,6 +48,7 @@ from ringraft.worker.attempt.states import (
     Stop,
     advance,
 )
+from ringraft.worker.attempt.succession import Slot, Succession
 from ringraft.worker.attempt.waiting import SETUP_EVERY_S, SETUP_FIRST_S, Waiting, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
@@ -65,6 +66,8 @@ from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows, why_empty, with_window
 from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
+from ringraft.worker.process.engine import Engine
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
     Finished,
@@ -150,10 +153,13 @@ class Attempt:
         safe_until_s: float,
         stretch: int,
         on_slot_free: Callable[[int], None],
+        slot: Slot | None = None,
+        engine: Engine | None = None,
     ) -> None:
         """An item that ``is_short`` is reported in a batch. Until ``safe_until_s`` the lease cannot have expired.
 
-        ``on_slot_free`` is called with the token if the attempt gives up its slot before it is done.
+        ``on_slot_free`` is called with the token if the attempt gives up its slot before it is done. An item of
+        continuous self-play gets its successor through ``slot``, and may take over an ``engine`` that runs.
         """
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
@@ -183,6 +189,9 @@ class Attempt:
         self._given = Given()
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
+        self._slot, self._engine = slot, engine
+        self._closers.append(self._end_engine)
+        self.is_continuous, self.has_successor = engine is not None, False
         self._has_lost_lease = False
         self._reclaiming: asyncio.Task[None] | None = None
         self._is_aborted = False
@@ -482,7 +491,7 @@ class Attempt:
 
     def _begin_input_check(self) -> None:
         checks, roles = self._services.input_checks, self._executor.roles
-        if roles is None or self._bundle is None:
+        if roles is None or self._bundle is None or self._engine is not None:
             return
         if checks.begin(self.token, (self._bundle, self.work_type), roles(self._resolved.config)):
             self._closers.append(partial(checks.end, self.token))
@@ -548,10 +557,22 @@ class Attempt:
     async def _spawn(self) -> None:
         self._services.staging.release_fetched()
         self._announce_inputs()
-        program = Program(self._executor, self._item, self._context, self._log, self._gpus)
+        arguments = self._executor, self._item, self._context, self._log, self._gpus
+        program: Program
+        if self._slot is not None and await is_continuous(self._executor, self._context):
+            succession = Succession(self._item, self._services.cluster, self._slot)
+            program = ContinuousProgram(*arguments, succession, self._engine)
+            self.is_continuous, self._engine = True, None
+        else:
+            program = Program(*arguments)
         self._services.gpus.begin_program(self.token, self._gpus)
         self._spawned_wall_s = time.time()
         self._process = await program.start(self._services.processes, self._resolved.surroundings)
+
+    def _end_engine(self) -> None:
+        """End an engine that the attempt has taken over, if it never came to use it."""
+        if self._engine is not None:
+            self._services.processes.end_other(self._engine.end())
 
     def _announce_inputs(self) -> None:
         """Note in the log what the item does not say. That of any other program has only the program's output."""
@@ -644,7 +665,9 @@ class Attempt:
     def _free_slot(self) -> None:
         assert self._process is not None
         self._process.release()
-        if self.state.phase is not Phase.REPORTING and not RESOURCES.isdisjoint(self._item.get("requirements") or ()):
+        # The leader also counts the slots of engines.
+        is_counted = self.is_continuous or not RESOURCES.isdisjoint(self._item.get("requirements") or ())
+        if self.state.phase is not Phase.REPORTING and is_counted and not self.has_successor:
             self._closers.append(asyncio.create_task(self._announce_exit()).cancel)
         self._on_slot_free(self.token)
 

@@ -13,10 +13,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
 from ringraft.games.manifest import data_matcher
-from ringraft.state.training.results import VIEWER_FILE
+from ringraft.state.training.results import PLAYED_BY, VIEWER_FILE
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 FILES_MAX: Final = 100_000
@@ -24,6 +26,11 @@ FILES_MAX: Final = 100_000
 OVERFLOW_ENTRY_BYTES: Final = 256
 DATA_FILE: Final = "data-patterns.txt"
 """If the run directory has this file, only the artifacts that match its patterns are training data."""
+MARKS_FILE: Final = "marks.json"
+"""If the run directory has this file, it has further fields for the entries of some artifacts, by their names."""
+MARKS_BYTES_MAX: Final = 64 << 20
+MARKS: Final = ("data", PLAYED_BY)
+"""The fields that say what a file is to the dataset. An archive has only files that agree in them."""
 MODEL_FILE: Final = "model-name.txt"
 """If the run directory has this file, the artifact that it names is never packed."""
 
@@ -95,6 +102,8 @@ def find_artifacts(listed: list[Any], sources: Sources, *, is_partial: bool = Fa
                     found.artifacts += [] if one.entry["name"] in named else [one]
         if sources.collect and not is_partial and os.path.lexists(sources.run / DATA_FILE):
             found.artifacts = _with_data_marked(found.artifacts, sources)
+        if sources.collect and not is_partial and os.path.lexists(sources.run / MARKS_FILE):
+            found.artifacts = _with_marks(found.artifacts, sources)
         if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
     except OSError as error:
@@ -113,6 +122,23 @@ def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artif
         one if one.path is None or is_data(one.entry["name"]) else replace(one, entry=one.entry | {"data": False})
         for one in artifacts
     ]
+
+
+def _with_marks(artifacts: list[Artifact], sources: Sources) -> list[Artifact]:
+    with open_plain(sources.run / MARKS_FILE, sources.uid) as file:
+        try:
+            marks = msgspec.json.decode(file.read(MARKS_BYTES_MAX), type=dict[str, dict[str, bool | int]])
+        except msgspec.DecodeError as error:
+            raise BadArtifacts(f"{MARKS_FILE} is invalid ({error}); do not write to it") from None
+    return [
+        replace(one, entry=one.entry | marks[one.entry["name"]]) if one.path and one.entry["name"] in marks else one
+        for one in artifacts
+    ]
+
+
+def _marks_of(artifact: Artifact) -> tuple[tuple[str, int], ...]:
+    fields = ((name, artifact.entry.get(name)) for name in MARKS)
+    return tuple((name, value) for name, value in fields if value is False or (name != "data" and type(value) is int))
 
 
 def _listed(entry: Any, sources: Sources, found: Found) -> list[Artifact]:
@@ -199,10 +225,10 @@ def _entry_bytes(artifact: Artifact) -> int:
 def _pack_overflow(found: Found, sources: Sources) -> None:
     """Keep the files that the result or the cluster reads by name, and the largest others.
 
-    The rest go into a tar archive. Files that are not training data get one of their own.
+    The rest go into a tar archive. Files with other ``MARKS``, such as those that are not data, get their own.
     """
-    has_others = any(one.path is not None and one.entry.get("data") is False for one in found.artifacts)
-    room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES * (1 + has_others)
+    kinds = sorted({(), *(_marks_of(one) for one in found.artifacts if one.path is not None)})
+    room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES * len(kinds)
     packed: list[Artifact] = []
     model = _model_name(sources)
 
@@ -218,9 +244,9 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
             packed.append(artifact)
     gone = set(map(id, packed))
     found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
-    for mark in ({}, {"data": False}):
-        if some := [one for one in packed if one.entry.get("data") is mark.get("data")]:
-            entry = {"name": OVERFLOW_NAME, "packed": len(some), **mark}
+    for marks in kinds:
+        if some := [one for one in packed if _marks_of(one) == marks]:
+            entry = {"name": OVERFLOW_NAME, "packed": len(some), **dict(marks)}
             found.artifacts.append(Artifact(entry, _archive(some, sources)))
     found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
 

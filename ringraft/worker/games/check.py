@@ -163,7 +163,7 @@ def check(source: Path, options: Options) -> Report:
             packed = bundle.pack(source, root / "bundle.tar", setup_files=game.setup_files)
             bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
             bundle.unpack(root / "bundle.tar", root / "bundle")
-            stage.is_warm.cache_clear()  # An earlier check may have had other code at this path.
+            stage.stage_in.cache_clear()  # An earlier check may have had other code at this path.
         except (bundle.BundleError, OSError) as error:
             report.steps += _failed_steps(error)
             return report
@@ -197,6 +197,10 @@ def _failed_steps(error: Exception) -> list[Step]:
 def _unused_placeholders(game: Manifest) -> Iterator[str]:
     is_solo = game.rounds is not None and game.rounds.seats == 1
     uses = [(name, wanted, effect) for name, wanted, effect in _USES if not (is_solo and "opponent" in wanted)]
+    if game.is_continuous:
+        uses = [
+            (name, wanted, effect) for name, wanted, effect in uses if (name, wanted) != ("selfplay", {"num_games"})
+        ]
     if game.rounds:
         uses.append(("match", {"seed"}, "the two sides of a round do not get the same deals"))
     if game.trainer_plays:
@@ -204,7 +208,13 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
     else:
         uses.append(("train", set(manifest.WINDOW), "the trainer cannot find the self-play files"))
     if "train" in game.stages:
-        uses.append(("selfplay", {"model"}, "self-play never uses a trained model"))
+        uses.append(
+            (
+                "selfplay",
+                {"model", "models_dir"} if game.is_continuous else {"model"},
+                "self-play never uses a trained model",
+            )
+        )
     if max(game.players) > 2:
         uses.append(("match", {"agents"}, "tournaments of more than two players fail"))
     if len(game.players) > 1:
@@ -407,6 +417,8 @@ class _Trial:
         name = self._named(FULL_LOAD if options.full_load else TIMING)
         loop_games = timing.loop_item_games(self._game)
         sizes = timing.sizes_to_time(loop_games, with_larger=may_advise) if takes_size else [loop_games]
+        if declared.continuous:  # Its start counts only once in a loop, so the longest item tells most.
+            sizes = [size for size in timing.sizes_to_time(loop_games, with_larger=True) if size >= loop_games]
         limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * self._selfplay_s)
         slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", self._gpus_of("selfplay"))]
         errors: dict[int, str] = {}
@@ -427,7 +439,7 @@ class _Trial:
             # A worker starts a warm command only once, so its first item is not timed.
             if not declared.warm or await play(sizes[0], math.inf if options.full_load else limit_s):
                 by_size = await timing.time_sizes(play, sizes, loop_games, limit_s, needs_rate=bool(options.full_load))
-            if options.full_load and loop_games in by_size:
+            if options.full_load and loop_games in by_size and not declared.continuous:
                 by_size[loop_games] = await timing.repeat(play, loop_games, by_size[loop_games], options.full_load_s)
         finally:
             for slot in slots:
@@ -448,7 +460,7 @@ class _Trial:
             return Step(name, "skipped", "no item was completed in time")
         if not at_once:
             return Step(name, "ok", timing.summary(by_size))
-        item = timing.at_size(by_size, loop_games)
+        item = timing.at_size(by_size, max(by_size) if self._game.is_continuous else loop_games)
         model = "with a model" if has_model else "without a model"
         detail = f"{timing.summary(by_size)} {model}; items at once: {at_once}"
         if loop_games not in by_size:

@@ -25,7 +25,7 @@ from ringraft.data.store import StoreError
 from ringraft.games import points, repeats
 from ringraft.games.manifest import data_matcher
 from ringraft.state.training.match_counts import COUNTS, read_shared
-from ringraft.state.training.results import VIEWER_FILE
+from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, VIEWER_FILE
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import UNREAD_INPUTS, Note, Output
@@ -38,7 +38,7 @@ NAMES_SHOWN: Final = 5
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
     *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
-    "window_share", points.FIELD, UNREAD_INPUTS,
+    "window_share", points.FIELD, UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -60,7 +60,22 @@ class Run:
         return (self.output.json_object if from_file is None else from_file) or {}
 
     def selfplay(self, num_games: int, data: Sequence[str] = (), *, needs_rows: bool = False) -> dict[str, Any]:
-        """Validate a selfplay run, and return its result with the ``games`` count. ``data`` is from game.yaml."""
+        """Validate a selfplay run, and return its result with the ``games`` count. ``data`` is from game.yaml.
+
+        A run that was stopped counts only if it reports its games. The result then says how many are unplayed.
+        """
+        if not self.output.was_stopped:
+            return self._games(num_games, data, needs_rows=needs_rows)
+        try:
+            if not _count(self.optional().get("games")):
+                last = f": {self.output.last_line}" if self.output.last_line else ", without output"
+                raise ProgramFailed(f"{self.stage} was stopped by SIGTERM{last}")
+            result = self._games(num_games, data, needs_rows=needs_rows)
+        except WrongResult as error:
+            raise ProgramFailed(f"{self.stage} was stopped by SIGTERM, and {error}") from None
+        return result | ({UNPLAYED_GAMES: num_games - result["games"]} if result["games"] < num_games else {})
+
+    def _games(self, num_games: int, data: Sequence[str], *, needs_rows: bool) -> dict[str, Any]:
         expected = "one or more files of games in {out}"
         result = self._result(expected) or {}
         if not (files := self._files()):
@@ -87,7 +102,7 @@ class Run:
             warning = f"{len(empty)} of the {games} games do not count, because their files have 0 bytes"
             result, games = {"warning": f"{warning}: {_some(empty)}"} | result, games - len(empty)
         # Drop sha256, because planners would take it as the only file to train on.
-        return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
+        return {key: value for key, value in result.items() if key not in ("sha256", UNPLAYED_GAMES)} | {"games": games}
 
     def model(self, *, has_games: bool = True) -> dict[str, Any]:
         """Validate a train run, and return its result with ``model`` (the file's SHA-256) and ``model_name``.

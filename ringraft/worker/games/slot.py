@@ -13,6 +13,7 @@ from ringraft.state.matching import gpu_count
 from ringraft.worker.executors import Executor
 from ringraft.worker.games import stage
 from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import Finished
@@ -44,7 +45,8 @@ class Slot:
         if gpus is not None or not count:
             gpus = (gpus or ())[:count]
         context = replace(context, launcher=self._launcher)
-        program = Program(self._executor, {**item, "lease": {"token": 0}}, context, log, gpus)
+        kind = ContinuousProgram if await is_continuous(self._executor, context) else Program
+        program = kind(self._executor, {**item, "lease": {"token": 0}}, context, log, gpus)
         try:
             await program.start(self._pool)
             if await program.wait_for(timeout_s) is None:

@@ -30,10 +30,10 @@ from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
-from ringraft.worker.games import unread
+from ringraft.worker.games import models_dir, unread
 from ringraft.worker.games.results import Run, stored, winners_share
 from ringraft.worker.machine.user import open_own
-from ringraft.worker.plan import UNREAD_INPUTS, Command, Note, Steps
+from ringraft.worker.plan import ENGINE_MODELS, ENGINE_OUT, UNREAD_INPUTS, Command, Note, Steps, Stream
 from ringraft.worker.process.fork_server import RESULT_FILE
 from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError, FileMissing, Task, WrongResult
 
@@ -64,13 +64,20 @@ def _load(directory: Path) -> Manifest:
 
 
 @functools.lru_cache(maxsize=256)
-def is_warm(work_type: str, directory: Path) -> bool:
-    """Return True if the game unpacked in ``directory`` has a warm stage for ``work_type``."""
+def stage_in(work_type: str, directory: Path) -> Stage | None:
+    """Return the stage for ``work_type`` of the game that is unpacked in ``directory``, if it has a valid one."""
     try:
-        stage = _load(directory).stages.get(STAGE_NAMES[work_type])
+        return _load(directory).stages.get(STAGE_NAMES[work_type])
     except ManifestError:
-        return False
-    return stage is not None and stage.warm
+        return None
+
+
+def is_warm(work_type: str, directory: Path) -> bool:
+    return (stage := stage_in(work_type, directory)) is not None and stage.warm
+
+
+def _is_continuous(directory: Path) -> bool:
+    return (stage := stage_in("selfplay", directory)) is not None and stage.continuous
 
 
 def setup_of(directory: Path) -> Setup | None:
@@ -83,6 +90,7 @@ def with_stage(executor: Executor) -> Executor:
     """Return an executor that runs its work type as a stage of the item's bundle."""
     warm = functools.partial(is_warm, executor.work_type)
     roles = functools.partial(unread.roles, executor.work_type)
+    executor = replace(executor, continuous=_is_continuous if executor.work_type == "selfplay" else None)
     return replace(executor, entry_point=None, plan=plan, collect=True, setup=setup_of, warm=warm, roles=roles)
 
 
@@ -113,7 +121,8 @@ def plan(task: Task, note: Note) -> Result:
         result[UNREAD_INPUTS] = roles
         for role in roles:
             note(f"warning: {unread.warning(name, item.stage, role)}")
-    return stored(result | {"board_type": game.board_type, "num_players": players, "seed": item.seed}, note)
+    seed = result["seed"] if item.stage.continuous else item.seed  # An engine has that of its first item.
+    return stored(result | {"board_type": game.board_type, "num_players": players, "seed": seed}, note)
 
 
 def _on_board(game: Manifest, config: Mapping[str, Any]) -> Manifest:
@@ -253,7 +262,9 @@ class _Item:
                 values[SIMULATIONS["agents"]] = [self.simulations(name) for name in seats]
         return values
 
-    def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Steps[Run]:
+    def call(
+        self, values: Mapping[str, str | Sequence[str]], out: Path | None = None, stream: Stream | None = None
+    ) -> Steps[Run]:
         """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
         overrides = self.config.get("params", {})
@@ -276,9 +287,9 @@ class _Item:
         else:
             variables["RINGRAFT_OUTPUT_DIR"] = str(out)
         seed = None
-        if self.stage.warm or "seed" in self.stage.placeholders:
+        if self.stage.warm or self.stage.continuous or "seed" in self.stage.placeholders:
             seed = int(str(values.get("seed", self.seed)))
-        output = yield Command(self.name, arguments, variables, request, self.inputs, seed)
+        output = yield Command(self.name, arguments, variables, request, self.inputs, seed, stream)
         self.opened.update(output.opened)
         return Run(self.name, self.task.directory, out, result_file, output)
 
@@ -305,7 +316,29 @@ class _Item:
         return (yield from self.call({**players, **numbers}, out))
 
 
+def _continuous_selfplay(item: _Item) -> Result:
+    """Make the item's model the current one. The supervisor takes the files from the engine, and makes the result."""
+    directory, sha256 = item.task.directory.parent.absolute(), item.config.get("model")
+    values = {"models_dir": str(directory / ENGINE_MODELS), "model": ""}
+    if sha256 is not None:
+        if (staged := item.task.inputs.get(sha256)) is None:
+            raise FileMissing(f"file {sha256} is not on this node")
+        try:
+            item.inputs[sha256] = [model := models_dir.install(staged, sha256, directory / ENGINE_MODELS)]
+        except packed_directory.BadDirectory as error:
+            raise ArgumentError(f"the model {sha256} cannot be unpacked: {error}") from None
+        values["model"] = str(model)
+    if "opponent" in item.config:
+        item.note("warning: a continuous stage has no {opponent}; the item's opponent is ignored")
+    used, is_data = item.stage.placeholders, manifest.data_matcher(item.stage.data or ["*"])
+    stream = Stream(sha256, "models_dir" in used or "model" not in used, item.num_games, item.stage.report_s, is_data)
+    run = yield from item.call(values, directory / ENGINE_OUT, stream)
+    return dict(run.output.json_object or {})
+
+
 def _selfplay(item: _Item) -> Result:
+    if item.stage.continuous:
+        return (yield from _continuous_selfplay(item))
     run = yield from item.call(item.players_of_league())
     train = item.game.stages.get("train")
     needs_rows = train is not None and not train.warm and "total_rows" in train.placeholders

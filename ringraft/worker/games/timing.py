@@ -61,7 +61,8 @@ Play = Callable[[int, float], Awaitable[Timing | None]]
 def loop_item_games(game: Manifest) -> int:
     """Return the games of a self-play item in a loop that is started with the game's defaults."""
     defaults = game.loop or {}
-    games: int = defaults.get("games_per_item") or item_games(game.stages["selfplay"].parallel_games)
+    stage = game.stages["selfplay"]
+    games: int = defaults.get("games_per_item") or item_games(stage.parallel_games, is_continuous=stage.continuous)
     if defaults.get("num_games") and not defaults.get("endless"):
         games = min(games, defaults["num_games"])
     return games

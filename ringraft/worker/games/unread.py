@@ -12,8 +12,8 @@ from ringraft.state.training.league import LEAGUE_OPPONENT
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
 GAMES: Final = "games"
 _PLACEHOLDERS: Final = {
-    "model": ("model",), "candidate": ("candidate", "agents"), "opponent": ("opponent", "agents"), GAMES: WINDOW,
-    LEAGUE_OPPONENT: ("opponent",),
+    "model": ("model", "models_dir"), "candidate": ("candidate", "agents"), "opponent": ("opponent", "agents"),
+    GAMES: WINDOW, LEAGUE_OPPONENT: ("opponent",),
 }  # fmt: skip
 _WHAT: Final = {
     "model": "never opened the model that it was given, so its games cannot improve",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from ringraft.worker.attempt.states import Drain, Phase, Stop
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
+from ringraft.worker.process.engine import Engine
 from ringraft.worker.reporting.capture import CLOSE_S
 
 logger = logging.getLogger(__name__)
@@ -21,6 +23,7 @@ ATTEMPTS_PER_SLOT: Final = 2
 BEHIND_S: Final = 2.0
 """Uploads count as behind when slots are still waiting for them after this time."""
 WARN_EVERY_S: Final = 600.0
+PHASE_POLL_S: Final = 0.05
 REPORT_S_MAX: Final = 3.0 + CLOSE_S
 """Maximum time that a stopping worker waits for a stopped program to end and its report to be spooled."""
 SAVE_S_MAX: Final = 600.0
@@ -48,6 +51,7 @@ class Slots:
         """The tokens of the attempts that have given up their slot."""
         self._watching: asyncio.TimerHandle | None = None
         self._quiet_until_s = 0.0
+        self._is_draining = False
 
     @property
     def free(self) -> int:
@@ -63,6 +67,20 @@ class Slots:
             # A gang's lease may be from an earlier claim.
             stretch = 1 if item.get("gang") else claimed.stretch
             self._begin(item, executor, claimed.asked_s + stretch * self._renew_s, stretch)
+
+    @property
+    def has_room_for_successor(self) -> bool:
+        """Whether an engine may go on to its next item. It may not while earlier ones wait for their uploads."""
+        return len(self.attempts) < ATTEMPTS_PER_SLOT * self.count and not self._is_draining
+
+    def hand_over(self, token: int, successor: dict[str, Any], engine: Engine | None, asked_s: float) -> None:
+        """Begin the item that takes over an attempt's slot, GPUs and engine. Without an engine, release it."""
+        if engine is None:
+            self._release([successor])
+            return
+        stretch, self.attempts[token].has_successor = self.attempts[token].stretch, True
+        self._services.gpus.pass_on(token, successor["lease"]["token"])
+        self._begin(successor, self._executors.for_item(successor), asked_s + stretch * self._renew_s, stretch, engine)
 
     def selfplay_inputs(self) -> dict[str, str]:
         """The loop of an item that has it, by input file."""
@@ -81,9 +99,13 @@ class Slots:
     async def drain(self, drain_s: float, *, at_once: bool) -> None:
         """Give the attempts ``drain_s`` to finish or save, and spool a release for every other item."""
         self.backlog.release_all()
+        self._is_draining = True
         for attempt in self.attempts.values() if at_once else ():
             attempt.handle(Stop("drained", release=True, at_once=True))
-        await asyncio.gather(*(self._end(attempt, drain_s, at_once) for attempt in self.attempts.values()))
+        ended: set[int] = set()
+        while attempts := [attempt for token, attempt in self.attempts.items() if token not in ended]:
+            ended.update(attempt.token for attempt in attempts)  # An engine's successor may have been on its way.
+            await asyncio.gather(*(self._end(attempt, drain_s, at_once) for attempt in attempts))
 
     async def released(self) -> None:
         """Wait until the releases of items that never started are in the spool."""
@@ -92,7 +114,15 @@ class Slots:
     async def _end(self, attempt: Attempt, drain_s: float, at_once: bool) -> None:
         """An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends."""
         task, grace_s, left_s = attempt.task, attempt.state.grace_s, drain_s
-        if grace_s is None:
+        if attempt.is_continuous and not at_once:
+            # It never ends by itself. An engine's last files need an item that has come as far as to run it.
+            grace_s = min(GRACE_DEFAULT_S, drain_s / 2) if grace_s is None else grace_s
+            left_s = max(drain_s, grace_s + REPORT_S_MAX)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(drain_s / 4):
+                    while attempt.state.phase < Phase.RUNNING:  # noqa: ASYNC110
+                        await asyncio.sleep(PHASE_POLL_S)
+        elif grace_s is None:
             grace_s = left_s = min(GRACE_DEFAULT_S, drain_s / 2)
             await asyncio.wait({task}, timeout=drain_s - grace_s)
         if not at_once and not task.done():
@@ -104,7 +134,14 @@ class Slots:
         if attempt.state.phase is Phase.SAVING:
             await asyncio.wait({task}, timeout=SAVE_S_MAX)
 
-    def _begin(self, item: dict[str, Any], executor: Executor | None, safe_until_s: float, stretch: int) -> None:
+    def _begin(
+        self,
+        item: dict[str, Any],
+        executor: Executor | None,
+        safe_until_s: float,
+        stretch: int,
+        engine: Engine | None = None,
+    ) -> None:
         services = self._services
         is_short = self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
         attempt = Attempt(
@@ -115,6 +152,8 @@ class Slots:
             safe_until_s=safe_until_s,
             stretch=stretch,
             on_slot_free=self._on_slot_free,
+            slot=self,
+            engine=engine,
         )
         self.attempts[attempt.token] = attempt
         attempt.task.add_done_callback(lambda _: self._ended(attempt))
@@ -145,7 +184,7 @@ class Slots:
 
     def _vacate(self, attempt: Attempt) -> None:
         self._services.gpus.release(attempt.token)
-        if attempt.state.outcome.verb == "complete":
+        if attempt.state.outcome.verb == "complete" and not attempt.is_continuous:
             self.speeds.note(attempt.work_type, asyncio.get_running_loop().time() - attempt.started_s)
 
     def _refill(self) -> None:

@@ -199,6 +199,13 @@ class Gpus:
         if self._lent.pop(token, None):
             self._freed.set()
 
+    def pass_on(self, token: int, successor: int) -> None:
+        """Give a lease's GPUs to the one that goes on with its program."""
+        if token in self._holds:
+            self._holds[successor] = self._holds.pop(token)
+        if token in self._programs:
+            self._programs[successor] = self._programs.pop(token)
+
     def release(self, token: int) -> None:
         """Free the GPUs of a lease whose run has ended."""
         self.end_loan(token)

@@ -77,6 +77,12 @@ class Child:
                 with contextlib.suppress(OSError):
                     os.kill(self._parent, signal.SIGCONT)  # The process may have stopped its whole group.
 
+    def suspend(self, is_suspended: bool) -> None:
+        """Send SIGSTOP or SIGCONT to the process and all its descendants."""
+        for process in self._own_processes() if self.pid is not None and self.code is None else ():
+            with contextlib.suppress(psutil.Error):
+                process.send_signal(signal.SIGSTOP if is_suspended else signal.SIGCONT)
+
     def _own_processes(self) -> set[psutil.Process]:
         """The program's processes, also in a session that it has started itself."""
         assert self.pid is not None

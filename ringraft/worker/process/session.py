@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import psutil
 
@@ -43,13 +43,25 @@ Variables = Callable[[RunContext, Path | None], Mapping[str, str]]
 """Builds a process's environment from its context and the short link to its directory."""
 
 
+class Log(Protocol):
+    def write(self, data: bytes) -> None: ...
+
+
+class Listener(Protocol):
+    """Gets a process's standard output as it comes: each line that is a JSON object, and the other text."""
+
+    def on_object(self, fields: dict[str, Any]) -> None: ...
+
+    def on_text(self, text: bytes) -> None: ...
+
+
 class Session:
     """A process in its own session. A warm one has a pipe as its standard input, and answers each line."""
 
     child: Child
 
-    def __init__(self, context: RunContext, log: ItemLog, *, is_warm: bool) -> None:
-        self.log: ItemLog | None = log
+    def __init__(self, context: RunContext, log: Log, listener: Listener | None = None, *, is_warm: bool) -> None:
+        self.log: Log | None = log
         """The log of the current item. Output between items is dropped."""
         self.has_printed = False
         """True if the current item has written to its log."""
@@ -60,7 +72,8 @@ class Session:
         self.on_exit: Callable[[], None] | None = None
         self._context = context
         self._is_warm = is_warm
-        self._answers = Answers(self._write_log if is_warm else lambda text: None)
+        self._listener = listener
+        self._answers = Answers(self._write_log if is_warm else listener.on_text if listener else lambda text: None)
         self._changed = asyncio.Event()
         """Set when the process exits, or a warm one answers."""
         self._requests: PipeWriter | None = None
@@ -79,7 +92,8 @@ class Session:
         context: RunContext,
         variables: Variables,
         stdin: bytes | None,
-        log: ItemLog,
+        log: Log,
+        listener: Listener | None = None,
     ) -> Session:
         """Start a plan's ``command``, or else the executor's own. Without ``stdin`` it is warm. Raises OSError."""
         arguments = executor.command if command is None else command.arguments
@@ -90,7 +104,7 @@ class Session:
             flags, module = ("-P", "-s") if user else ("-P",), "warm_entry" if stdin is None else "entry"
             arguments = (sys.executable, *flags, "-m", f"{__package__}.{module}", str(context.run), user or "")
             user = None
-        session = cls(context, log, is_warm=stdin is None)
+        session = cls(context, log, listener, is_warm=stdin is None)
         try:
             with contextlib.ExitStack() as theirs:
                 streams = session._open_streams(stdin, theirs, has_answers=stdin is None or command is not None)
@@ -170,6 +184,7 @@ class Session:
             await self._kill_the_rest()
             await self._finish_output(0 if is_read else OUTPUT_END_S)
             self._answers.finish()
+            self._tell_listener()
         finally:
             self._close()
         return self.child.code
@@ -229,9 +244,15 @@ class Session:
         if not self._is_warm:
             self._write_log(data)
         self._answers.feed(data)
+        self._tell_listener()
         if self._answers.found:
             del self._answers.found[: -ANSWERS_KEPT if self._is_warm else -1]
             self._changed.set()
+
+    def _tell_listener(self) -> None:
+        if self._listener is not None:
+            for fields in self.take_answers():
+                self._listener.on_object(fields)
 
     def _read_errors(self, data: bytes) -> None:
         self._readers[0].drain()  # A program's last words are usually on standard error.

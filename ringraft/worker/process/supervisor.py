@@ -355,13 +355,15 @@ class Program:
         """Give a command's output to the plan. Blocks on the disk. Raises ProgramFailed, and what the plan raises."""
         assert self._steps is not None and self._command is not None and self._session is not None
         name, last_line = self._command.name, last_line[:LAST_LINE_CHARS_MAX]
-        if self._is_signalled or answer is None:
-            _check_exit(self._command, code, last_line, is_stopped=self._is_signalled)
+        # Self-play may say how many games it has written. Its plan decides whether they count.
+        has_stopped_early = self._is_signalled and code == 0 and self._item["work_type"] == "selfplay"
+        if (self._is_signalled or answer is None) and not has_stopped_early:
+            check_exit(self._command, code, last_line, is_stopped=self._is_signalled)
         if isinstance(answer, AttemptFailure):
             raise (ProgramFailed if answer.retryable else WrongResult)(f"{name}: {answer.error}")
         if answer is not None:
             found = answer["result"] if isinstance(answer.get("result"), dict) else None
-        elif self._warm is not None:
+        elif self._warm is not None and not has_stopped_early:
             raise ProgramFailed(f"{name} exited without an answer; a warm stage prints one JSON object for each line")
         else:
             found = next(reversed(self._session.take_answers()), None)
@@ -371,8 +373,9 @@ class Program:
             if error := self._divergence(found if result is None else result):
                 raise ProgramFailed(error)
         opened = self._watcher().verdicts(self._command.inputs) if self.context.checks_inputs else {}
+        output = Output(None if found is TOO_LONG else found, last_line, found is TOO_LONG, opened, has_stopped_early)
         try:
-            return self._steps.send(Output(None if found is TOO_LONG else found, last_line, found is TOO_LONG, opened))
+            return self._steps.send(output)
         except StopIteration as end:
             return checked_result({"result": end.value, "artifacts": []})
 
@@ -381,7 +384,7 @@ def has_diverged(outcome: Finished | AttemptFailure) -> bool:
     return isinstance(outcome, AttemptFailure) and outcome.error.startswith(DIVERGED)
 
 
-def _check_exit(command: Command, code: int, last_line: str, *, is_stopped: bool) -> None:
+def check_exit(command: Command, code: int, last_line: str, *, is_stopped: bool) -> None:
     """Raise ProgramFailed unless a plan's command has exited with 0 and was not stopped."""
     name, program = command.name, command.arguments[0]
     if is_stopped and code != -signal.SIGKILL:

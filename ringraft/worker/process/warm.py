@@ -15,7 +15,7 @@ import logging
 import os
 import secrets
 import stat
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -109,6 +109,7 @@ class WarmPool:
         self._idle: list[Warm] = []
         """The idle processes, least recently used first."""
         self._ending: dict[asyncio.Task[None], Warm] = {}
+        self._others: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def status(self) -> list[dict[str, Any]]:
@@ -171,6 +172,11 @@ class WarmPool:
         self._ending[task] = process
         task.add_done_callback(self._ending.pop)
 
+    def end_other(self, ending: Coroutine[Any, Any, None]) -> None:
+        """End in the background a process that has outlived its items, and was never idle."""
+        self._others.add(task := asyncio.create_task(ending, name="engine-end"))
+        task.add_done_callback(self._others.discard)
+
     def end_idle(self, card: str | None = None) -> None:
         """End all idle processes in the background, or those that see one GPU."""
         for process in list(self._idle):
@@ -186,8 +192,8 @@ class WarmPool:
         if self._timer is not None:
             self._timer.cancel()
         self.end_idle()
-        if self._ending:
-            await asyncio.wait(set(self._ending))
+        if self._ending or self._others:
+            await asyncio.wait({*self._ending, *self._others})
 
     def _take(self, key: Hashable) -> Warm | None:
         for process in self._idle[::-1]:

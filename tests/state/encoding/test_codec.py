@@ -275,6 +275,7 @@ EVERY_OP_SINCE_11 = (
 EVERY_OP_SINCE_12 = (
     ops.DeleteRuns((), outputs=("the group sweep",)),
     ops.NoteUpload(bytes(32)),
+    ops.GrantSuccessor("a", 4096, "w1", "b"),
 )
 
 

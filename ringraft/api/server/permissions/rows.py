@@ -175,6 +175,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.Start: effects.REPORT,
     ops.Renew: effects.REPORT,
     ops.Reclaim: effects.REPORT,
+    ops.GrantSuccessor: effects.REPORT,
     ops.Complete: _complete,
     ops.CompleteBatch: _complete,
     ops.Fail: effects.REPORT,

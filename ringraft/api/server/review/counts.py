@@ -16,6 +16,7 @@ from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.results import data_files, is_viewer_file, stored_artifacts
 from ringraft.training.ratings.results import model_of
@@ -36,9 +37,11 @@ def is_counted(tables: Tables, item: Item) -> bool:
     return campaign is not None and campaign.order.sprt is not None
 
 
-def games_asked(item: Item, *, is_stranger: bool) -> int | None:
-    """The most games that count. Without ``num_games``, only a stranger has a limit."""
+def games_asked(tables: Tables, item: Item, *, is_stranger: bool) -> int | None:
+    """The most games that count. Without ``num_games``, or in continuous self-play, only a stranger has a limit."""
     new = item.spec.new
+    if is_continuous(tables, item):
+        return GAMES_MAX if is_stranger else None
     if type(asked := unpacked_map(new.config).get("num_games")) is int:
         return max(0, asked)
     if not is_stranger:

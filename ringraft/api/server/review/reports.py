@@ -184,7 +184,8 @@ class Review:
         return op
 
     def _bounded(self, item: Item, op: Complete, *, stranger: bool) -> Complete:
-        asked = counts.games_asked(item, is_stranger=stranger) if counts.is_counted(self._tables, item) else None
+        tables = self._tables
+        asked = counts.games_asked(tables, item, is_stranger=stranger) if counts.is_counted(tables, item) else None
         if asked is None:
             return op
         result, quota = unpacked_map(op.result), self._service.node.settings.quota

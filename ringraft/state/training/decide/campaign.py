@@ -24,6 +24,7 @@ from ringraft.state.queue.records import ACTIVE, PAUSED, SEQS_PER_ENTRY, ClassKe
 from ringraft.state.training import commands as ops
 from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.campaigns import class_of
+from ringraft.state.training.continuous import games_counted
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import GAMES_SINCE
 from ringraft.state.training.loops import LOOPS_SINCE, TRAINER_PLAYS_SINCE
@@ -316,7 +317,8 @@ class _Counts:
             return
         tally = replace(tally, open=tally.open - units)
         if item.state is WorkState.COMPLETED:
-            done, completed = tally.done + units, tally.completed + 1
+            games = games_counted(self._tables, item) if campaign.order.unit == "num_games" else None
+            done, completed = tally.done + (units if games is None else min(games, UNITS_MAX)), tally.completed + 1
             newest_wall_ms = self._at.wall_ms
             tally = replace(tally, done=done, completed=completed, failures=0, newest_wall_ms=newest_wall_ms, error="")
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)

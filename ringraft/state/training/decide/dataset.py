@@ -18,6 +18,7 @@ from ringraft.state.queue.commands import Complete
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
+from ringraft.state.training import continuous
 from ringraft.state.training.datasets import COUNT_MAX, Played, key_of, source_of, trainers_on
 from ringraft.state.training.decide import play
 from ringraft.state.training.decide.choice import promoted_by_user
@@ -61,15 +62,34 @@ def with_played(tables: TrainingTables, item: Item, end: End, at: EntryContext) 
     dataset = _opened(tables, key_of(new), at) if files else None
     if dataset is None or dataset.games_from:
         return {}
+    origin = _origin(tables, item) if tables.version >= ORIGINS_SINCE else UNKNOWN
+    sources = [(origin, result, files)]
+    if continuous.is_continuous(tables, item) and (parts := continuous.parts_of(result, unpacked(end.artifacts))):
+        # An engine changes its model between items, and only its worker knows which one played a file.
+        sources = [
+            (origin._replace(model=model, generation=_generation(tables, new, model)), own, data_files(None, artifacts))
+            for model, own, artifacts in parts
+        ]
+    listed = [(_played(new, *source, at), source[1]) for source in sources if source[2]]
+    records = _appended(tables, dataset, [one for one, _ in listed])
+    for number, (one, own) in enumerate(listed):
+        records |= play.with_selfplay(tables, dataset, one, item, end, own, number, {sha256 for sha256, _ in files})
+    return records
+
+
+def _played(new: NewItem, origin: Origin, result: Any, files: Sequence[tuple[bytes, int]], at: EntryContext) -> Played:
     rows = result.get("rows") if isinstance(result, dict) else None
-    one = Played(
+    return Played(
         at.wall_ms,
         min(COUNT_MAX, games_played(result, unpacked(new.config))),
         rows if type(rows) is int and 0 <= rows <= COUNT_MAX else 0,
         tuple((sha256, min(size, COUNT_MAX)) for sha256, size in files),
-        _origin(tables, item) if tables.version >= ORIGINS_SINCE else UNKNOWN,
+        origin,
     )
-    return _appended(tables, dataset, (one,)) | play.with_selfplay(tables, dataset, one, item, end)
+
+
+def _generation(tables: TrainingTables, new: NewItem, model: bytes) -> int | None:
+    return (number_of(tables, key_of(new), model) or None) if model else 0
 
 
 def _origin(tables: TrainingTables, item: Item) -> Origin:
@@ -85,7 +105,7 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
         # Of the promotions before version 8, only the last one's time is known.
         replaced = best.replaced or ((best.promoted_wall_ms or 0, best.former[-1] if best.former else b""),)
         model = next((one for until_ms, one in replaced if until_ms > granted_ms), best.model)
-    generation = (number_of(tables, key_of(new), model) or None) if model else 0
+    generation = _generation(tables, new, model)
     version = None if new.game is None else new.game[1]
     return Origin(item.spec.work_id, grant.node_id, model, generation, version, _opponent(tables, item, config))
 

@@ -62,6 +62,7 @@ def as_record(op: ops.AddGame, *, version: int, wall_ms: int) -> GameRecord:
         needs_release_6=op.needs_release_6,
         needs_release=op.needs_release,
         trainer_plays=op.trainer_plays,
+        is_continuous=op.is_continuous,
     )
 
 

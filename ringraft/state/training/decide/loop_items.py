@@ -25,6 +25,7 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import Item
 from ringraft.state.training import generations, loops
 from ringraft.state.training.campaign_workers import fails_alone
+from ringraft.state.training.continuous import CONTINUOUS_SINCE
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
 from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
@@ -40,6 +41,9 @@ HISTORY_MAX = 100
 MEMBER_ERROR_CHARS_MAX = 200
 WITHOUT_MODEL_SINCE = 11
 NO_MODEL = "it completed without a model: write exactly one artifact, or name the model in the result"
+
+LOST_OUTCOMES = ("expired", "released", "superseded")
+ATTEMPTS_KEPT = 32
 
 
 def by_loop(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[list[Change]]:
@@ -64,6 +68,7 @@ class LoopFollower(LoopChanges):
         for old, new in changes:
             if old is not None and old.is_leased and (not new.is_leased or new.holders()[0] not in old.holders()):
                 loop.count_time(old)
+                loop.count_attempt(old, new)
             if old is not None and not old.is_leased and new.is_leased:
                 loop.take_back_time(old, new)
             if new.end is None and (old is None or old.end is not None):
@@ -88,6 +93,28 @@ class LoopFollower(LoopChanges):
         old, new = pending.grant, leased.grant
         if old is not None and new is not None and old.token == new.token and old.started_log_ms is not None:
             self._add_time(leased, old.started_log_ms - old.expires_log_ms)
+            attempts_ms = self._attempts_ms(leased)
+            if lost := [place for place, time_ms in enumerate(attempts_ms) if time_ms < 0]:
+                self._set_attempts(leased, attempts_ms[: lost[-1]] + attempts_ms[lost[-1] + 1 :])
+
+    def count_attempt(self, leased: Item, after: Item) -> None:
+        """Note an attempt that has completed, or whose work is lost because its worker has gone."""
+        grant = leased.grant
+        if self._tables.version < CONTINUOUS_SINCE or grant is None or grant.started_log_ms is None:
+            return
+        outcome = next((entry.outcome for entry in after.history if entry.token == grant.token), "")
+        is_lost = outcome in LOST_OUTCOMES and after.checkpoint is None
+        if leased.spec.new.work_type in STAGES and (is_lost or after.state is COMPLETED):
+            time_ms = max(1, self._at.log_ms - grant.started_log_ms)
+            self._set_attempts(leased, (*self._attempts_ms(leased), -time_ms if is_lost else time_ms))
+
+    def _attempts_ms(self, item: Item) -> tuple[int, ...]:
+        return dict(zip(STAGES, self._usage.attempts_ms, strict=False)).get(item.spec.new.work_type, ())
+
+    def _set_attempts(self, item: Item, attempts_ms: tuple[int, ...]) -> None:
+        by_stage = list(self._usage.attempts_ms or ((),) * len(STAGES))
+        by_stage[STAGES.index(item.spec.new.work_type)] = attempts_ms[-ATTEMPTS_KEPT:]
+        self._usage = replace(self._usage, attempts_ms=tuple(by_stage))
 
     def _add_time(self, item: Item, time_ms: int) -> None:
         if (work_type := item.spec.new.work_type) in STAGES:

@@ -11,6 +11,7 @@ from ringraft.state.payloads import unpacked
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item, is_of_loop
 from ringraft.state.training import timings
+from ringraft.state.training.continuous import games_counted
 from ringraft.state.training.records import PaceRecord, TrainingTables
 from ringraft.state.training.results import wants_more_games
 
@@ -21,7 +22,7 @@ PACES_MAX = 16
 def completed(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> Sequence[list[Item]]:
     """The items of campaigns and loops that have just completed, as they were while they ran."""
     found = [
-        old._replace(grant=new.grant)
+        old._replace(grant=new.grant, end=new.end)
         for old, new in changes
         if new.state is COMPLETED and old is not None and old.end is None
         if new.spec.minted is not None or is_of_loop(new.spec)
@@ -58,9 +59,14 @@ def _with_pace(tables: TrainingTables, record: PaceRecord, item: Item, took_us: 
     source, key = item.spec.campaign, item.spec.shape.type_and_variant
     if source is None or (campaign := tables.campaigns.get(source.name)) is None or campaign.born != source.born:
         return record
+    games = games_counted(tables, item)
+    if games is not None and not timings.shows_speed(tables, item):
+        return record
     before = next((one[2] for one in record.paces if one[:2] == key), None)
     others = [one for one in record.paces if one[:2] != key]
-    return replace(record, paces=(*others[-(PACES_MAX - 1) :], (*key, _averaged(before, took_us, source.units))))
+    return replace(
+        record, paces=(*others[-(PACES_MAX - 1) :], (*key, _averaged(before, took_us, games or source.units)))
+    )
 
 
 def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[Item]:
@@ -72,7 +78,7 @@ def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[Pendin
         if new.spec.minted is None and not is_of_loop(new.spec):
             continue
         may_have_resumed = old.checkpoint is not None and (old.history or old.checkpoint.token != new.end.token)
-        if not may_have_resumed and not wants_more_games(unpacked(new.end.result)):
+        if not may_have_resumed and not wants_more_games(unpacked(new.end.result)) and timings.shows_speed(tables, new):
             items.append(new)
     return items
 

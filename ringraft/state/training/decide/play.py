@@ -41,19 +41,30 @@ OLDER_STRIDE = 10
 Records = dict[RecordId, Any]
 
 
-def with_selfplay(tables: TrainingTables, dataset: DatasetRecord, played: Played, item: Item, end: End) -> Records:
-    """Record a self-play item that is about to be appended to its dataset as ``played``."""
+def with_selfplay(
+    tables: TrainingTables,
+    dataset: DatasetRecord,
+    played: Played,
+    item: Item,
+    end: End,
+    result: Any,
+    place: int,
+    data: set[bytes],
+) -> Records:
+    """Record the games that are about to be appended to their dataset as ``played``, with this ``result``.
+
+    A continuous item has such games for each model, and ``place`` counts those. ``data`` are the files of all of them.
+    """
     number = played.origin.generation
     if tables.version < PLAY_SINCE or number is None:
         return {}
-    data = {sha256 for sha256, _ in played.files}
     records = _with_sampled(tables, number, item, end, data=data, opponent=played.origin.opponent)
-    stats = play_stats.stats_of(unpacked(end.result))
+    stats = play_stats.stats_of(result)
     if stats and played.games:
         name = (dataset.key, number)
         before = tables.play_stats.get(name) or PlayStatsRecord(*name)
         listed = played._replace(wall_ms=max(played.wall_ms, dataset.next_wall_ms))
-        records["play_stats", name] = play_stats.add_item(before, dataset.totals.items, listed, stats)
+        records["play_stats", name] = play_stats.add_item(before, dataset.totals.items + place, listed, stats)
     return records
 
 

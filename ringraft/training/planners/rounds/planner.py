@@ -21,6 +21,7 @@ from ringraft.state.model import OPTIONAL_MATCHES, Purpose
 from ringraft.state.times import rfc3339
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.results import (
+    UNPLAYED_GAMES,
     data_files,
     game_files,
     games_played,
@@ -107,6 +108,7 @@ class LoopStep:
     def add_due_work(self) -> Step:
         progress = self._progress
         self._drop_unusable_games()
+        self._replace_unplayed_games()
         cycle = self._cycle()
         if cycle.is_over:
             return self._add_last_matches()
@@ -133,6 +135,15 @@ class LoopStep:
             self._has_games = False
             self._kept_games = progress.played = usable
             progress.repeats += 1
+
+    def _replace_unplayed_games(self) -> None:
+        """Play the games that the generation lacks because workers were stopped."""
+        progress = self._progress
+        if progress.is_short and self._has_games and self._plays and progress.played < self._settings.num_games:
+            self._has_games = False
+            self._kept_games = progress.played
+            progress.repeats += 1
+        progress.is_short = False
 
     def _cycle(self) -> Cycle:
         """Return the rule of every loop for this one, which plays a generation ahead if ``max_lag`` allows it."""
@@ -274,6 +285,7 @@ class LoopStep:
                 files += [file.hex() for file in own_files]
                 if data_files(item.result, item.artifacts):
                     games += games_played(item.result, item.config)
+                self._progress.is_short |= UNPLAYED_GAMES in item.reported
         if played and not files:
             return None
         progress = self._progress

@@ -38,6 +38,7 @@ class Game:
     max_attempts: int | None = None
     timeout_s: int | None = None
     parallel_games: int | None = None
+    prefers_continuous: bool = False
     training_s: int = ITEM_S
     starts_with_random_network: bool = False
     """Whether a training without a model only writes one, in seconds."""
@@ -56,6 +57,10 @@ class Game:
     def round_games(self):
         """The games that its match program plays for each one that it reports."""
         return 2 * self.round_seats * self.deals if self.round_seats else 1
+
+    @property
+    def is_continuous(self):
+        return self.prefers_continuous and not self.trainer_plays and not self.has_league
 
     def fields(self):
         """Return the content of game.yaml."""
@@ -85,6 +90,8 @@ class Game:
             stages["match"]["deals_per_round"] = self.deals
         if self.round_seats not in (None, 1):
             fields["points"] = True
+        if self.is_continuous:
+            stages["selfplay"] |= {"command": ["play", "{models_dir}"], "continuous": True, "report_s": ITEM_S}
         if self.parallel_games:
             stages["match" if self.trainer_plays else "selfplay"]["parallel_games"] = self.parallel_games
         return {name: value for name, value in fields.items() if value != {}} | stages
@@ -108,6 +115,7 @@ DECLARED_TRAITS = {
     "max_attempts": mostly(None, 1),
     "timeout_s": mostly(None, 3600),
     "parallel_games": mostly(None, 3, 256),
+    "prefers_continuous": st.booleans(),
 }
 """The traits that game.yaml shows. A new version may change any of them."""
 PROGRAM_TRAITS = {
@@ -120,7 +128,13 @@ PROGRAM_TRAITS = {
 assert DECLARED_TRAITS.keys() | PROGRAM_TRAITS.keys() == asdict(Game()).keys()
 
 FULLEST_GAME = Game(
-    boards=("small",), round_seats=4, loop=(("max_lag", 1),), max_attempts=1, timeout_s=3600, parallel_games=3
+    boards=("small",),
+    round_seats=4,
+    loop=(("max_lag", 1),),
+    max_attempts=1,
+    timeout_s=3600,
+    parallel_games=3,
+    prefers_continuous=True,
 )
 """Its game.yaml has every field that is drawn."""
 IRRELEVANT_GAME_FIELDS = {

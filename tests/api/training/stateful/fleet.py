@@ -132,7 +132,19 @@ class Fleet:
                 if attempt.ends_s <= self._cluster.now_s + QUICK_ROUNDS * QUICK_S * (seconds > QUICK_S):
                     worker.attempts.remove(attempt)
                     with suppress(Refused):  # The item was cancelled, or a copy was first.
+                        await self._go_on(worker, attempt)
                         await self._report(worker, attempt)
+
+    async def _go_on(self, worker, attempt):
+        """Begin the successor of an engine's item. Its games were begun, and so played, by this item's model."""
+        if "played_by" not in attempt.report.get("result", ()):
+            return
+        engine = {"games": attempt.report["result"]["games"], "is_due": True, "has_room": True, "switches_models": True}
+        answer = await self._cluster.post("/work/successor", attempt.lease | engine | {"warm_up_s": ITEM_S})
+        if answer["item"] is not None:
+            worker.attempts.append(successor := await self._begin(worker, answer["item"]))
+            for part in successor.report.get("result", {}).get("played_by", ()):
+                part["model"] = attempt.item["config"].get("model")
 
     async def _renew(self, worker):
         if worker.attempts:
@@ -188,6 +200,10 @@ class Fleet:
         item = attempt.item
         self._check_opponent(item, game)
         attempt.report = {"result": {"games": item["config"]["num_games"], "sha256": hash_of(attempt.lease)}}
+        if game.is_continuous:
+            part = {"model": item["config"].get("model"), "games": item["config"]["num_games"]}
+            attempt.report["result"]["played_by"] = [part]
+            attempt.report["artifacts"] = [{"name": "games", "sha256": hash_of(attempt.lease)}]
         return ITEM_S
 
     async def _train(self, attempt, game, fault):
@@ -263,7 +279,7 @@ class Fleet:
                 loop.milestones = sorted({*loop.milestones, item["origin"]["generation"]})
         if item["work_type"] == "selfplay":
             origin = {"item": item["work_id"], "node": worker.node_id, "version": item["game"]["version"]}
-            model = item["config"].get("model")
+            model = result.get("played_by", [item["config"]])[0].get("model")
             self._ledger.add_file(run, result["sha256"], games=result["games"], model=model, **origin)
             self._ledger.note_seed(run, item)
         elif item["work_type"] == "training":

@@ -1,0 +1,118 @@
+"""Whether an engine of continuous self-play goes on (``state.training.continuous``), when its worker asks.
+
+It is stopped if its games are no longer wanted, or if its slot should go to other work (``slots.py``).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import islice
+from typing import Final, Literal, NamedTuple
+
+from ringraft.scheduling.slots import QUEUE_LOOKED_AT_MAX, Slots, Taker
+from ringraft.state.model import NewItem
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
+from ringraft.state.records import ACTIVE, Item
+from ringraft.state.tables import Tables
+from ringraft.state.training.campaign_items import next_item
+from ringraft.state.training.campaigns import units_wanted
+from ringraft.state.training.continuous import SELFPLAY, why_other_engine
+
+SETTLE_S: Final = 1.0
+"""A slot is taken from an engine only for work that still waits after this time. A free slot would have claimed it."""
+
+
+class Engine(NamedTuple):
+    """What a worker says of the engine that fills one of its items."""
+
+    games: int
+    """Those that the item has so far."""
+    is_due: bool
+    """Whether the item has what it waits for."""
+    has_room: bool
+    """Whether the worker can take a successor. It cannot while its uploads are behind."""
+    switches_models: bool
+    warm_up_ms: int
+    """The time from its start to its first games, or until now. A stop loses about as much. At least ``report_s``."""
+
+
+class Verdict(NamedTuple):
+    action: Literal["keep", "next", "stop"]
+    why: str = ""
+    """The reason for a stop."""
+    queued: str = ""
+    """The id of a successor from the queue. Empty if the item's campaign creates it."""
+    taker: Taker | None = None
+    """The work that the slot is for, if that is the reason for a stop."""
+
+
+class _Unwanted(Exception):
+    """The engine has no successor. The message says why."""
+
+
+def decide(tables: Tables, slots: Slots, item: Item, engine: Engine, log_ms: int) -> Verdict:
+    """Return what the worker should do with the engine of a running item. Tell ``slots`` if a taker gets the slot."""
+    try:
+        _check_worker(tables, item)
+        queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
+        is_other_model = _model_of(following) != _model_of(item.spec.new)
+        if is_other_model and not engine.switches_models:
+            raise _Unwanted("its run has another model, and its command has no {models_dir}")
+    except _Unwanted as why:
+        return Verdict("stop", str(why))
+    if not engine.has_room:
+        return Verdict("keep")  # Its worker could not claim for a free slot either.
+    if (taker := slots.taker_of(tables, item, engine.warm_up_ms, log_ms)) is not None:
+        return Verdict("stop", f"its slot goes to {taker.label}", taker=taker)
+    if engine.is_due or is_other_model:
+        return Verdict("next", queued=queued)
+    return Verdict("keep")
+
+
+def _check_worker(tables: Tables, item: Item) -> None:
+    """Raise _Unwanted if a claim of the item's worker would get no self-play."""
+    assert item.grant is not None
+    node_id, shape = item.grant.node_id.lower(), item.spec.shape
+    if is_drained(tables, node_id):
+        raise _Unwanted("its worker is drained")
+    if SELFPLAY in tables.paused or is_quarantined(tables, shape):
+        raise _Unwanted("self-play is paused or in quarantine")
+    if (limit := limit_of(tables, node_id, SELFPLAY)) is not None:
+        held = (tables.items[work_id] for work_id in tables.indexes.leases.get(node_id, ()))
+        if sum(one.spec.new.work_type == SELFPLAY and not one.has_exited for one in held) > limit:
+            raise _Unwanted(f"its worker may run only {limit} items of self-play")
+    node = tables.nodes.get(node_id)
+    if node is not None and (requirement := FreeCapacity(tables, node_id, node.capabilities).refuses(shape)):
+        raise _Unwanted(f"its worker is refused by {requirement}")
+
+
+def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:
+    """Return no id, and the next item of a report's campaign. Raises _Unwanted."""
+    assert item.spec.campaign is not None
+    name, _, units = item.spec.campaign
+    campaign = tables.campaigns.get(name)
+    if campaign is None or campaign.state != ACTIVE:
+        raise _Unwanted("its loop or campaign is paused or has ended")
+    tally = tables.tallies[name]
+    # The games in flight keep further engines from starting. They are no reason to stop one, which would lose them.
+    if units_wanted(tables, campaign, replace(tally, open=engine.games)) == 0:
+        raise _Unwanted("its loop or campaign wants no more games now")
+    following = next_item(tables, campaign.order, tally, units)
+    if (why := why_other_engine(tables, item, following)) is not None:
+        raise _Unwanted(why)
+    return "", following
+
+
+def _from_queue(tables: Tables, item: Item) -> tuple[str, NewItem]:
+    """Return the id and the content of the first ready item that the engine can play. Raises _Unwanted."""
+    for _, work_id in islice(tables.indexes.shapes[item.spec.shape].ready, QUEUE_LOOKED_AT_MAX):
+        following = tables.items[work_id]
+        is_alike = following.spec.new.group == item.spec.new.group and following.spec.campaign is None
+        if is_alike and why_other_engine(tables, item, following.spec.new) is None:
+            return work_id, following.spec.new
+    raise _Unwanted("it has played the games that were asked for")
+
+
+def _model_of(new: NewItem) -> object:
+    return unpacked_map(new.config).get("model")

@@ -1,0 +1,58 @@
+"""Asks the cluster for the successor of an item of continuous self-play (see ``process/continuous.py``)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Mapping
+from typing import Any, Final, Protocol
+
+from ringraft.client import ClientError
+from ringraft.reach.backoff import jittered_s
+from ringraft.worker.process.continuous import Answer, Question
+from ringraft.worker.process.engine import Engine
+from ringraft.worker.reporting.reports import Cluster
+
+logger = logging.getLogger(__name__)
+
+RETRY_S: Final = 1.0
+
+
+class Slot(Protocol):
+    """The worker's slots, as an attempt with an engine sees them."""
+
+    @property
+    def has_room_for_successor(self) -> bool: ...
+
+    def hand_over(self, token: int, successor: dict[str, Any], engine: Engine | None, asked_s: float) -> None: ...
+
+
+class Succession:
+    def __init__(self, item: Mapping[str, Any], cluster: Cluster, slot: Slot) -> None:
+        self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+        self._cluster, self._slot = cluster, slot
+        self._asked_s = 0.0
+
+    async def ask(self, question: Question) -> Answer:
+        """Return the cluster's answer. After a refusal the item goes on, because its renewals deal with its lease."""
+        body = self._lease | question._asdict() | {"has_room": self._slot.has_room_for_successor}
+        key, is_unknown = secrets.token_hex(16), False
+        self._asked_s = asyncio.get_running_loop().time()
+        while True:
+            try:
+                answer = await self._cluster.post("/work/successor", body, key=key)
+            except ClientError as error:
+                message = "cannot get the next item of an engine action=successor_failed work_id=%s error=%s"
+                logger.info(message, self._lease["work_id"], error)
+                # A successor may have been granted, which only the same request can tell.
+                is_refused = getattr(error, "status", 500) < 500 and not getattr(error, "retryable", True)
+                is_unknown = not is_refused and (is_unknown or error.outcome == "unknown")
+                if not is_unknown:
+                    return Answer()
+                await asyncio.sleep(jittered_s(RETRY_S))
+            else:
+                return Answer(answer["item"], answer["why"] if answer["action"] == "stop" else None)
+
+    def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
+        self._slot.hand_over(self._lease["token"], successor, engine, self._asked_s)

@@ -1,0 +1,120 @@
+"""Which engines of continuous self-play keep their slots, on virtual time."""
+
+from collections import Counter
+
+import msgpack
+import pytest
+
+from ringraft.scheduling import engines
+from ringraft.scheduling.slots import Slots
+from ringraft.state import commands as ops
+from ringraft.state.training import declaration
+from tests.scheduling.leader import Leader
+from tests.state.support import code, new_item
+
+REPORT_MS, WARM_UP_MS = 60_000, 240_000
+ENGINE = engines.Engine(games=20, is_due=True, has_room=True, switches_models=True, warm_up_ms=WARM_UP_MS)
+OFFER = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": []}})
+
+
+class Fleet(Leader):
+    """Workers of one slot each. Self-play reports each minute, and other items never end."""
+
+    def __init__(self, workers):
+        super().__init__()
+        self.slots, self.starts, self.held = Slots(), 0, Counter()
+        self.leases = dict.fromkeys(f"w{number}" for number in range(workers))
+        for node in self.leases:
+            self.join(node)
+
+    def join(self, node, version="0.8.0"):
+        self.done(ops.RegisterNode(node, 1, ("worker",), None, b"", (), version, OFFER))
+
+    def add_run(self, name, weight=10):
+        stored = declaration.encode(declaration.Declaration(is_continuous=True))
+        self.done(ops.AddGame(name, name.encode() * 32, ("random",), (), stored, needs_release=8, is_continuous=True))
+        self.done(ops.SetWeights(configs=((f"{name}_2p", weight),)))
+        self.start_loop(10**6, f"loop-{name}", has_lead=False, class_key=f"{name}_2p")
+
+    def claim_on(self, node):
+        claim = self.slots.advise(self.tables, ops.Claim(node, None, 1, None, None), self.log_ms)
+        return self._started(self.done(claim))
+
+    def _started(self, answer):
+        for lease in zip(answer["claimed"], answer["tokens"], strict=True):
+            self.done(ops.Start(*lease))
+            return lease
+        return None
+
+    def run(self, reports, report_ms=REPORT_MS):
+        for _ in range(reports):
+            for node, lease in self.leases.items():
+                if lease is not None and self.tables.items[lease[0]].spec.new.work_type == "selfplay":
+                    self.leases[node] = self._report(lease)
+                if self.leases[node] is None:
+                    self.leases[node] = self.claim_on(node)
+                    self.starts += 1
+            self.held.update(self.holders())
+            self.done(ops.Tick(), report_ms)
+
+    def _report(self, lease):
+        item, successor = self.tables.items[lease[0]], None
+        verdict = engines.decide(self.tables, self.slots, item, ENGINE, self.log_ms)
+        if verdict.taker is not None:
+            self.slots.note_move(item, verdict.taker)
+        elif verdict.action == "next":
+            successor = self._started(self.done(ops.GrantSuccessor(*lease)))
+        assert self.finish(lease) == "done"
+        return successor
+
+    def holders(self):
+        items = (self.tables.items[lease[0]].spec.new for lease in self.leases.values() if lease)
+        return Counter(new.class_key[0] if new.work_type == "selfplay" else new.work_type for new in items)
+
+
+def test_whole_shares_are_reached_at_once_and_then_no_slot_moves():
+    fleet = Fleet(6)
+    fleet.add_run("a")
+    fleet.run(2)
+    fleet.add_run("b", weight=20)
+    fleet.run(4)
+    assert fleet.holders() == {"a": 2, "b": 4} and fleet.starts == 6 + 4
+
+
+def test_the_odd_slot_follows_the_weights_and_moves_rarely():
+    fleet = Fleet(1)
+    fleet.add_run("a", weight=30)
+    fleet.add_run("b")
+    fleet.run(100, 4 * WARM_UP_MS)
+    assert fleet.held["b"] == pytest.approx(25, abs=5)
+    assert fleet.starts < 0.05 * 100 * 4
+
+
+def test_matches_take_one_slot_and_another_only_after_a_warm_up():
+    fleet = Fleet(4)
+    fleet.add_run("a")
+    fleet.run(1)
+    for _ in range(2):
+        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p")))
+    fleet.run(3)
+    assert fleet.holders() == {"a": 3, "evaluation": 1}
+    fleet.run(3)
+    assert fleet.holders() == {"a": 2, "evaluation": 2}
+
+
+def test_a_user_s_item_gets_one_slot_at_once():
+    fleet = Fleet(2)
+    fleet.add_run("a")
+    fleet.run(1)
+    fleet.done(ops.Add(new_item(work_type="job")))
+    fleet.run(1)
+    assert fleet.holders() == {"a": 1, "job": 1}
+
+
+def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():
+    fleet = Fleet(1)
+    fleet.add_run("a")
+    fleet.join("old", "0.7.0")
+    assert fleet.claim_on("old") is None
+    lease = fleet.claim_on("w0")
+    assert [code(fleet.do(ops.GrantSuccessor(*lease))) for _ in range(2)] == ["done", "wrong_state"]
