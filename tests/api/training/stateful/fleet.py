@@ -276,7 +276,7 @@ class Fleet:
             cost = game.round_games if item["work_type"] == "evaluation" else 1
             loop.games[item["origin"]["purpose"]] += cost * item["config"].get("num_games", 0)
             if item["origin"]["purpose"] == "milestone":
-                loop.milestones = sorted({*loop.milestones, item["origin"]["generation"]})
+                loop.milestones.setdefault(item["origin"]["generation"], loop.trainings)
         if item["work_type"] == "selfplay":
             origin = {"item": item["work_id"], "node": worker.node_id, "version": item["game"]["version"]}
             model = result.get("played_by", [item["config"]])[0].get("model")

@@ -53,8 +53,8 @@ class Loop:
     """Those of its start."""
     games: Counter = field(default_factory=Counter)
     """The games that its completed items have really played, by purpose."""
-    milestones: list = field(default_factory=list)
-    """The generations after which it has played one."""
+    milestones: dict = field(default_factory=dict)
+    """For each gate that a milestone has followed, its trainings by then. A slow gate may end after later ones."""
     has_lost_games: bool = False
     is_paused: bool = False
     is_cancelled: bool = False

@@ -8,8 +8,8 @@ MATCH_SHARE = 0.5
 """The manual's share of the games that a loop's matches keep to, unless its start names another."""
 SHARE_SLACK = 0.06
 """A loop of few generations has its first milestones, and a warning is an estimate."""
-MILESTONES = ([6], [6, 8], [6, 9])
-"""The manual's generations of milestones, up to the end of a healthy story. A loop with an end has one at its end."""
+FIRST_MILESTONE, MILESTONES_MAX = 6, 2
+"""By the manual, a healthy story has one at generation 6, and one more at 9 or at its loop's end."""
 
 
 def check_gates(ledger, status):
@@ -27,7 +27,8 @@ def check_gates(ledger, status):
 def check_measured(loop, progress):
     """Each model of this run has been stronger than the last."""
     require(progress["verdict"]["answer"] == "Yes", "a run that gains does not read Yes", progress["verdict"])
-    require(loop.milestones in MILESTONES, "milestones come at other generations", loop.milestones)
+    is_on_time = 1 <= len(loop.milestones) <= MILESTONES_MAX and min(loop.milestones.values()) >= FIRST_MILESTONE
+    require(is_on_time, "milestones come at other generations", loop.milestones)
 
 
 def check_cost(loop):

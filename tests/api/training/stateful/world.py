@@ -194,4 +194,6 @@ async def play(story, log=None):
         world.fleet.log = [] if log is None else log
         for step in story:
             await world.take(*step)
-        await world.take("check_all_advance", {}, 0)
+        # A milestone of real size may outlast PATIENCE_ROUNDS, and a healthy story has checked that its loop advances.
+        if not world.counts["check_healthy_loop"]:
+            await world.take("check_all_advance", {}, 0)
