@@ -98,7 +98,7 @@ class RunFiles:
         self._volumes = volumes
         self._replicator = replicator
         self._files = files
-        self._state_files: dict[str, list[bytes]] | None = None
+        self._state_files: dict[str, list[tuple[int, bytes]]] | None = None
         self.unread: dict[bytes, str] = {}
         """Why each volume that was left out could not be read."""
         self.groups: dict[str, str] = {}
@@ -176,7 +176,10 @@ class RunFiles:
         """Return this node's files that the run's trainings wrote. No record names a state that was just replaced."""
         if self._state_files is None:
             self._state_files = await self._files.on_disk(_checkpoints_by_origin, self._files)
-        return self._state_files.get(state_origin(key, 0).work_id, [])
+        # An origin has only the run's name, so the token tells them from those of a deleted run of that name.
+        first_token = deletions.first_token(self._tables, key)
+        written = self._state_files.get(state_origin(key, 0).work_id, [])
+        return [sha256 for token, sha256 in written if token >= first_token]
 
     async def sizes(self, batch: Batch) -> list[int | None]:
         """Return the size of one copy of each file, or None if it is not stored."""
@@ -313,11 +316,13 @@ def _archived(connection: sqlite3.Connection, after: str) -> tuple[list[tuple[It
     return [(item, _files_of(item)) for item in items], rows[-1][0] if len(rows) == ITEMS_AT_ONCE else None
 
 
-def _checkpoints_by_origin(files: Files) -> dict[str, list[bytes]]:
-    by_origin: dict[str, list[bytes]] = {}
+def _checkpoints_by_origin(files: Files) -> dict[str, list[tuple[int, bytes]]]:
+    """Return the token and the hash of each file."""
+    by_origin: dict[str, list[tuple[int, bytes]]] = {}
     for sha256 in files.store.checkpoint_files():
         with suppress(NoSuchFile, OSError, ValueError), files.store.open(sha256) as file:
-            by_origin.setdefault(Origin.read(file).work_id, []).append(bytes.fromhex(sha256))
+            origin = Origin.read(file)
+            by_origin.setdefault(origin.work_id, []).append((origin.token, bytes.fromhex(sha256)))
     return by_origin
 
 

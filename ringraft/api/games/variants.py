@@ -18,6 +18,7 @@ from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.deletions import is_of_game
 from ringraft.state.training.games import STAGE_TYPES
+from ringraft.state.training.generations import is_remains, numbers
 from ringraft.state.training.runs import all_runs
 
 NAMES_SHOWN = 10
@@ -104,12 +105,15 @@ def variant_of(tables: Tables, given: str, use: Use) -> str:
 def used_key(tables: Tables, given: str, use: Use) -> str:
     """Like ``resolved``, for a variant or a run that has games or models."""
     if not is_used(tables, key := resolved(tables, given, use)):
-        raise Problem("not_found", f"{key} has no games or models{missing_run_hint(tables, key)}")
+        fault = "is not a run" if is_remains(key) else "has no games or models"
+        raise Problem("not_found", f"{key} {fault}{missing_run_hint(tables, key)}")
     return key
 
 
 def missing_run_hint(tables: Tables, key: str, for_seeds: str = "name one of its runs") -> str:
     """Return the end of an error about a missing run, with the runs of its game that may have been meant."""
+    if is_remains(key) and (kept := numbers(tables, key)):
+        return f"; it was deleted; to get a model that a fork keeps, run `ringraft model download {key}@{kept[-1]}`"
     runs, own = all_runs(tables) - {key}, RunKey.of(key)
     if hint := group_hint(key, runs, for_seeds):
         return hint

@@ -139,7 +139,9 @@ async def _confirm_and_delete(
 def _lines(answer: RunsDeleted) -> Iterator[str]:
     is_plan = answer["status"] == "planned"
     verb = "would delete" if is_plan else "deleted"
-    yield from (f"{name} is already deleted" for name in answer["already_deleted"])
+    for name in answer["already_deleted"]:
+        # Only the name of a group or an item has a space.
+        yield f"the files of {name} are already deleted" if " " in name else f"{name} is already deleted"
     outputs = answer.get("outputs", ())
     if answer["already_deleted"] and not (answer["runs"] or outputs):
         return
@@ -157,7 +159,8 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
     if answer["freed_at"] is None:
         yield "that frees no files"
         return
-    by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in PARTS.items() if freed[name])
+    parts_of_runs = {} if outputs else PARTS
+    by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in parts_of_runs.items() if freed[name])
     at = datetime.fromisoformat(answer["freed_at"]).astimezone().strftime("%Y-%m-%d %H:%M %Z")
     amount = f"{size(freed['bytes'])} in {plural(freed['files'], 'file')}" + (f" ({by_part})" if by_part else "")
     yield f"{amount} {'would' if is_plan else 'will'} be freed on each node that has a copy, by {at}"

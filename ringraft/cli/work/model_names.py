@@ -20,6 +20,7 @@ SURE_CHARS_MIN: Final = 12
 """A shorter word of hexadecimal digits that matches no model is taken for a name, without a warning."""
 PREFIX: Final = re.compile(r"(?<![\w.@-])[0-9a-f]{8,63}(?![\w.-])")
 FULL: Final = "`ringraft elo leaderboard -o wide` and `ringraft model list` show the full SHA-256"
+OF_OUTPUT: Final = "`ringraft work show ID --json` shows that of a job's output"
 
 
 async def _known(client: Client) -> set[str]:
@@ -38,7 +39,7 @@ def _match(known: set[str], prefix: str) -> str | None:
 
 
 def unknown(prefix: str) -> str:
-    return f"no best, recent or rated model begins with {prefix}; {FULL}"
+    return f"no best, recent or rated model begins with {prefix}; {FULL}, and {OF_OUTPUT}"
 
 
 async def full_hash(client: Client, text: str) -> str | None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from ringraft.run_key import RunKey
+from ringraft.state.model import TOKENS_PER_ENTRY
 from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import key_of
@@ -59,6 +60,12 @@ def deleted_wall_ms(tables: TrainingTables, key: str) -> int:
     """Return the time up to which the archive's rows under this key are of a deleted run, or -1."""
     record = tables.deleted_runs.get(key)
     return -1 if record is None else record.wall_ms
+
+
+def first_token(tables: TrainingTables, key: str) -> int:
+    """Return the fencing token below which the attempts under this key are of a deleted run, or 0."""
+    record = tables.deleted_runs.get(key)
+    return 0 if record is None else record.seq // SEQS_PER_ENTRY * TOKENS_PER_ENTRY
 
 
 def game_deleted_wall_ms(tables: TrainingTables, key: str) -> int:

@@ -5,9 +5,10 @@ import random
 import pytest
 
 from ringraft.client.admin import BACKUP_LOCK_PREFIX
+from ringraft.data.checkpoints import state_origin
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
-from ringraft.state.model import Done, NewItem
+from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem
 from ringraft.state.records import League, LeagueMember, MemberKind
 from ringraft.state.training.loops import revision_of
 from tests.api.fake_node import ApiClient
@@ -85,6 +86,9 @@ async def test_a_fork_keeps_the_models_of_its_ancestors_under_the_name_that_its_
     assert (await voters.get(f"/training/generation?name={fork_point}"))["model"] == name_of("model3")
     first = fork_point.replace("@3", "@1")
     assert (await voters.get(f"/training/generation?name={first}"))["model"] == name_of("model1")
+    async with ApiClient(voters.nodes["n1"]) as api:
+        detail = (await api.get(f"/models/{first.partition('@')[0]}"))[1]["detail"]
+    assert detail == Naming("was deleted", f"model download {fork_point}")
     await voters.delete(runs=["hex8:fork"])
     assert await voters.collect() == {f"{kind}{number}" for kind in ("games", "model") for number in (1, 2, 3)}
 
@@ -96,6 +100,22 @@ async def test_a_deleted_runs_later_models_go_with_the_last_fork_that_descends_f
     await voters.delete(runs=["hex8:main"])
     await voters.delete(runs=["hex8:fork2"])
     assert await voters.collect() == {"games2", "model2"}
+
+
+async def test_a_new_run_does_not_own_the_states_of_a_deleted_one_of_its_name(voters):
+    def replaced_state(content):
+        label = state_origin(f"{HEX}:a", voters.tables.index * TOKENS_PER_ENTRY).header().decode() + content
+        voters.store(label)
+        return label
+
+    voters.train("a", "old games", "old model")
+    old = replaced_state("old weights")
+    assert (await voters.delete(runs=["hex8:a"]))["freed"]["states_bytes"] == len(old)
+    voters.train("a", "games", "model")
+    new = replaced_state("weights")
+    await voters.settle()
+    assert [row["states_bytes"] for row in (await voters.get("/data/usage"))["items"]] == [len(new)]
+    assert await voters.collect() == {"old games", "old model", old}
 
 
 async def test_the_outputs_of_groups_are_shown_and_deleted_by_the_same_rule(voters):

@@ -50,7 +50,9 @@ async def test_a_groups_files_are_deleted_but_not_an_upload_and_a_deleted_parent
         assert (await run("data", "usage"))[1] == Naming("sweep", "3 KiB")
         assert (await run("delete", "hex5:a", "--group", "sweep"))[0] == 2
         stdout = (await run("delete", "--group", "sweep", "--yes"))[1]
-        assert stdout == Naming("files of the group sweep", "1 KiB stay for uploads", "2 KiB in 1 file")
+        assert stdout == Naming("files of the group sweep", "1 KiB stay for uploads", "2 KiB in 1 file will")
+        assert (await run("delete", "--group", "sweep"))[1] == Naming("files of the group sweep are already deleted")
+        assert (await run("model", "promote", "hex5:trial", output[:12]))[2] == Naming("work show ID --json")
 
         await generation(api, "a", upload)
         loop = await ok(api.post("/loop/start", HEX | {"name": "fork", "from": "hex5:a@1", "endless": True}))
