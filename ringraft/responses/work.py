@@ -76,7 +76,8 @@ class ItemGame(TypedDict):
 class ItemOrigin(TypedDict):
     loop: str | None
     generation: int | None
-    purpose: Literal["play", "train", "gate", "rating", "milestone", "final", "test", "step"]
+    purpose: Literal["play", "train", "gate", "rating", "test", "step"]
+    is_milestone: NotRequired[bool]
 
 
 class ItemDataset(TypedDict):

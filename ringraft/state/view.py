@@ -22,6 +22,7 @@ from ringraft.responses.work import (
     SavedFiles,
     WorkItem,
 )
+from ringraft.state.legacy.ids import OLDER_PURPOSES
 from ringraft.state.model import (
     FINAL,
     LEASED,
@@ -177,7 +178,12 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
 
 
 def _origin(origin: Origin) -> ItemOrigin:
-    return {"loop": origin.loop or None, "generation": origin.generation or None, "purpose": origin.purpose.value}
+    """Programs rely on the purposes of release 0.7, so a milestone has a field of its own."""
+    purpose = OLDER_PURPOSES.get(origin.purpose, origin.purpose).value
+    shown = cast(ItemOrigin, {"loop": origin.loop or None, "generation": origin.generation or None, "purpose": purpose})
+    if origin.purpose in OLDER_PURPOSES:
+        shown["is_milestone"] = True
+    return shown
 
 
 def _dataset(new: NewItem) -> ItemDataset:

@@ -52,3 +52,13 @@ async def control(node: FakeNode) -> None:
     controller = Controller(DutyContext(node.replica, node.consensus, node.clock, lambda: True))
     while await controller.run_round():
         pass
+
+
+def purpose_of(item: dict[str, Any]) -> str | None:
+    """Return an item's ``Purpose``, which the API gives in two fields."""
+    origin = item.get("origin", {})
+    return (
+        {"rating": "milestone", "test": "final"}[origin["purpose"]]
+        if "is_milestone" in origin
+        else origin.get("purpose")
+    )

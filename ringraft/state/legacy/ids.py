@@ -9,7 +9,7 @@ from ringraft.state.model import LOOP_PREFIX, NewItem, Origin, Purpose
 from ringraft.state.queue.commands import Complete
 
 MILESTONE_PURPOSES_SINCE = 12
-_OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}
+OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}
 _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
 _GENERATION = re.compile(r"loop-[^.]+\.g(\d{1,9})\.")
 _RATING = re.compile(r"\.rating\.\d+\.\d+\Z")
@@ -65,12 +65,12 @@ def is_of_milestone(work_id: str) -> bool:
 
 def stored_purpose(purpose: Purpose, version: int) -> Purpose:
     """Return the purpose that the log of this command version has for an item."""
-    return purpose if version >= MILESTONE_PURPOSES_SINCE else _OLDER_PURPOSES.get(purpose, purpose)
+    return purpose if version >= MILESTONE_PURPOSES_SINCE else OLDER_PURPOSES.get(purpose, purpose)
 
 
 def present_purpose(purpose: Purpose, work_id: str) -> Purpose:
     """Undo ``stored_purpose``."""
-    newer = (new for new, old in _OLDER_PURPOSES.items() if old is purpose and is_of_milestone(work_id))
+    newer = (new for new, old in OLDER_PURPOSES.items() if old is purpose and is_of_milestone(work_id))
     return next(newer, purpose)
 
 

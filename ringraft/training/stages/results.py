@@ -70,7 +70,8 @@ def _is_gate(item: Mapping[str, Any]) -> bool:
 def _is_of_milestone(item: Mapping[str, Any]) -> bool:
     if "origin" not in item:
         return False
-    return ids.present_purpose(Purpose(item["origin"]["purpose"]), item["work_id"]) in MILESTONE_PURPOSES
+    purpose = ids.present_purpose(Purpose(item["origin"]["purpose"]), item["work_id"])
+    return "is_milestone" in item["origin"] or purpose in MILESTONE_PURPOSES
 
 
 def _picked(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from ringraft.training.history.stalls import stall_of
 from ringraft.training.history.workers import suspects
 from ringraft.training.planners import budget
 from ringraft.training.planners.standing import Standing
-from tests.api.finishing import control
+from tests.api.finishing import control, purpose_of
 from tests.api.training import test_full_items
 from tests.api.training.test_full_items import ENDLESS, both_kinds, selfplay
 from tests.api.training.test_rollback import KEY, TOY
@@ -45,7 +45,7 @@ async def test_no_pair_skips_or_repeats_a_number_in_any_kind_of_match(run):
         config = item["config"]
         pair = frozenset((config["candidate"], config["opponent"]))
         numbers[pair] += range(config["first_game"], config["first_game"] + config["num_games"])
-        purposes[pair].add(item["origin"]["purpose"])
+        purposes[pair].add(purpose_of(item))
     assert all(sorted(games) == list(range(len(games))) for games in numbers.values())
     mixed = set().union(*(kinds for kinds in purposes.values() if len(kinds) > 1))
     assert mixed == {"gate", "rating", "milestone", "final", "test"}
@@ -122,7 +122,7 @@ async def test_the_quickest_worker_plays_half_of_each_pairing_of_a_milestone_whi
         await run.join(name)
     for name in ("w2", "w3"):
         await run.take(name, "selfplay")
-    await run.finish(await run.until(lambda item: item["origin"]["purpose"] == "milestone"))
+    await run.finish(await run.until(lambda item: purpose_of(item) == "milestone"))
     for _ in range(40):
         run.api.node.clock.advance_ms(60_000)
         run.api.node.cluster.append(Command(Tick()))
@@ -161,8 +161,8 @@ def test_one_milestone_names_a_worker_that_takes_all_it_can_and_loses_every_game
 @both_kinds
 async def test_a_long_milestone_is_no_stall(run, kind):
     loop = (await run.post("/loop/start", **TOY, **kind, num_games=100, games_per_item=100))["id"]
-    item = await run.until(lambda item: item["origin"]["purpose"] == "milestone")
-    while item["origin"]["purpose"] == "milestone":
+    item = await run.until(lambda item: purpose_of(item) == "milestone")
+    while purpose_of(item) == "milestone":
         run.api.node.clock.advance_ms(50_000)
         await run.post(
             "/work/renew", node_id="w1", leases=[{"work_id": item["work_id"], "token": item["lease"]["token"]}]

@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.training.planners.judging import MILESTONE_PART
 from ringraft.training.planners.milestones import GAMES_MAX, Schedule, count_games
-from tests.api.finishing import archive
+from tests.api.finishing import archive, purpose_of
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, KINDS, TOY
 
@@ -17,7 +17,7 @@ SIZES = {"num_games": 40, "games_per_item": 40, "judge_games": 2, "rating_share"
 def pairs_played(run, key=KEY):
     """Return (generation, the opponent's generation or name) of each milestone match so far."""
     numbers = {record.model.hex(): record.number for record in run.tables.generations.values() if record.key == key}
-    configs = (item["config"] for item in run.seen if item.get("origin", {}).get("purpose") == "milestone")
+    configs = (item["config"] for item in run.seen if purpose_of(item) == "milestone")
     own = (config for config in configs if config["candidate"] in numbers)
     return {(numbers[config["candidate"]], numbers.get(config["opponent"], config["opponent"])) for config in own}
 
@@ -116,7 +116,7 @@ async def test_beside_a_voter_of_release_7_a_milestone_has_its_older_purpose_and
     run.tables.version = 11
     await run.start(kind, generations=7)
     await run.until_after(7, "evaluation")
-    assert {item["origin"]["purpose"] for item in run.seen if MILESTONE_PART in item["work_id"]} == {"rating"}
+    assert {purpose_of(item) for item in run.seen if MILESTONE_PART in item["work_id"]} == {"rating"}
     assert run.tables.ancestries[KEY].milestone.generation == 6
     assert {row["generation"] for row in (await progress(run))["milestones"]} == {6}
 

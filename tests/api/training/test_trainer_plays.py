@@ -15,7 +15,7 @@ from ringraft.problems.work import stuck_loops
 from ringraft.training.stages import resolve
 from ringraft.worker.task import ArgumentError
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import archive, ok
+from tests.api.finishing import archive, ok, purpose_of
 from tests.api.training.test_games import upload
 from tests.api.training.test_rollback import KEY, TOY, Run
 from tests.wording import Naming
@@ -49,7 +49,7 @@ class Learner(Run):
         return await self.post("/loop/start", **TOY, **SIZES | KINDS[kind] | fields)
 
     def of_purpose(self, purpose):
-        return [item for item in self.seen if item["origin"]["purpose"] == purpose]
+        return [item for item in self.seen if purpose_of(item) == purpose]
 
 
 @pytest.fixture

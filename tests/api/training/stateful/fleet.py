@@ -11,6 +11,7 @@ from ringraft.games import points
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training.stages import resolve
 from ringraft.worker.task import ArgumentError
+from tests.api.finishing import purpose_of
 from tests.api.training.stateful.choices import ITEM_S, QUICK_S, SLOW_S
 from tests.api.training.stateful.cluster import Refused
 
@@ -237,7 +238,7 @@ class Fleet:
         """Void games, and the wins of equal models, are spread evenly, so that no healthy loop has bad luck."""
         config = attempt.item["config"]
         self._check_opponent(attempt.item, game)
-        pairing = config["candidate"], config["opponent"], attempt.item["origin"]["purpose"]
+        pairing = config["candidate"], config["opponent"], purpose_of(attempt.item)
         before, games = self._match_games[pairing], config["num_games"]
         self._match_games[pairing] += games
         counted = 0 if fault == "void" else _share_of(1 - game.void_share, before, games)
@@ -274,8 +275,8 @@ class Fleet:
         run, result, game = self._run_of(item), report["result"], self.versions[item["game"]["bundle"]]
         if loop := self._loop_of(item):
             cost = game.round_games if item["work_type"] == "evaluation" else 1
-            loop.games[item["origin"]["purpose"]] += cost * item["config"].get("num_games", 0)
-            if item["origin"]["purpose"] == "milestone":
+            loop.games[purpose_of(item)] += cost * item["config"].get("num_games", 0)
+            if purpose_of(item) == "milestone":
                 loop.milestones.setdefault(item["origin"]["generation"], loop.trainings)
         if item["work_type"] == "selfplay":
             origin = {"item": item["work_id"], "node": worker.node_id, "version": item["game"]["version"]}
