@@ -63,7 +63,9 @@ def _http():
         facts += _fields(body, "body ")
         facts += [REQUIRED + name for name in body.get("required", ())]
         for status in (str(answer.status) for answer in route.answers):
-            schema = _json_schema(operation.get("responses", {}).get(status, {}))
+            response = operation.get("responses", {}).get(status, {})
+            response = document["components"]["responses"].get(response.get("$ref", "").rpartition("/")[2], response)
+            schema = _json_schema(response)
             facts += [status, *_fields(schema, f"{status} ", schemas)]
         yield f"route {route.method} {route.path}", facts
     for name, schema in schemas.items():

@@ -170,6 +170,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
         else:
             paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared, schemas)
     path_parameters = _share_path_parameters(paths)
+    _share_answers(paths, shared)
     forms = _shared_bodies(paths)
     for operations in paths.values():
         forms = _shared_schemas(operations) | forms
@@ -235,6 +236,20 @@ def _share_path_parameters(paths: Doc) -> Doc:
             if name := names.get(json.dumps(entry)):
                 entries[index] = {"$ref": f"#/components/parameters/{name}"}
     return {name: json.loads(text) for text, name in names.items()}
+
+
+def _share_answers(paths: Doc, shared: Doc) -> None:
+    """Move each answer that several operations give into ``shared``, under the id of the first."""
+    places: dict[str, list[tuple[Doc, str]]] = {}
+    for operation in (operation for operations in paths.values() for operation in operations.values()):
+        for status, response in operation["responses"].items():
+            if "$ref" not in response:
+                places.setdefault(json.dumps(response), []).append((operation, status))
+    for (first, status), *others in places.values():
+        if others:
+            reference = _share(shared, f"{first['operationId']}.{status}", first["responses"][status])
+            for operation, own_status in ((first, status), *others):
+                operation["responses"][own_status] = reference
 
 
 def _shared_bodies(paths: Doc) -> dict[str, str]:
