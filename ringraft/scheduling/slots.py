@@ -51,6 +51,8 @@ FORGOTTEN_MS: Final = 3_600_000
 """A competitor without work keeps its debt this long."""
 CLAIM_MS_MAX: Final = 30_000
 """A worker that has not claimed this long after its engine's exit is not going to."""
+APPLY_MS_MAX: Final = 3000
+"""A claim is advised before it is applied. For this long, the work that it will start still looks unserved."""
 MATCH: Final = "evaluation"
 
 WorkTypes = tuple[str, ...] | None
@@ -113,6 +115,8 @@ class Slots:
     def __init__(self) -> None:
         self._moves: dict[str, _Move] = {}
         """By the id of the engine's item."""
+        self._claimed: dict[ClassKey, int] = {}
+        """When a worker last claimed for a moved slot of each class, while that claim may not be applied yet."""
         self._debts: dict[_Name, tuple[float, int]] = {}
         """Each competitor's debt, from -1 to 1, and the log time at which it last competed."""
         self._newcomers: set[_Name] = set()
@@ -161,6 +165,7 @@ class Slots:
         unclaimed = [move for move in self._moves_on(claim.node_id.lower()).values() if not move.has_claimed]
         for move in sorted(unclaimed, key=lambda move: move.exited_log_ms is None)[:1]:
             move.has_claimed = True
+            self._claimed[move.taker.key] = log_ms
         able = list(_able(tables, competitors, claim.work_types, spare_of(tables, claim)))
         engines = [(key, name) for key, name in able if plays_continuously(tables, key.work_type, key.variant)]
         if len(able) < 2 or not engines:
@@ -204,6 +209,7 @@ class Slots:
         )
 
     def _update_moves(self, tables: Tables, log_ms: int) -> None:
+        self._claimed = {key: since_ms for key, since_ms in self._claimed.items() if log_ms - since_ms < APPLY_MS_MAX}
         for work_id, move in list(self._moves.items()):
             item = tables.items.get(work_id)
             grant = item.grant if item is not None and item.is_leased and not item.has_exited else None
@@ -219,6 +225,8 @@ class Slots:
         """Return whether urgent work is about to get a slot on another worker, or that of a running match."""
         key = class_of_shape(shape)
         if any(move.taker.key == key and move.node_id != node_id for move in self._moves.values()):
+            return True
+        if key in self._claimed:
             return True
         if shape.work_type != MATCH or not any(class_of_shape(one.spec.shape) == key for one in _running(tables)):
             return False
