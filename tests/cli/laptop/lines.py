@@ -185,6 +185,7 @@ WITH_A_CLUSTER = """
     backup create cluster.backup --files backup-files
     backup inspect cluster.backup --files backup-files
     2: backup list nowhere
+    2: backup remove nowhere --cluster-id rehearsal --yes
     node undrain w1
     node list
     node config
