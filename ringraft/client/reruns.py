@@ -20,6 +20,7 @@ from ringraft.client.artifacts import group_items
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
+from ringraft.client.items import Items
 from ringraft.client.records import FINAL
 
 RERUNS_SINCE: Final = 12
@@ -107,18 +108,20 @@ async def rerun(
         detail = f"a rerun is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
         raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
     configs, warnings = await _configs(client, earlier, changes, progress)
-    groups = sorted({item["group"] for item in earlier if item["group"]})
-    known = [item for group in groups for item in await group_items(client, group)]
-    by_id = {item["work_id"].lower(): item for item in (*known, *earlier)}
+    by_id = await _related(client, earlier)
     new_ids = _new_ids(earlier, by_id, changes.fields.get("work_id"))
-    successors = {_first_of_series(item, by_id): item["work_id"] for item in current_items(by_id.values())}
-    successors |= {_first_of_series(item, by_id): work_id for item, work_id in zip(earlier, new_ids, strict=True)}
+    newest = {_first_of_series(item, by_id): item["work_id"] for item in current_items(by_id.values())}
+    successors = newest | {
+        _first_of_series(item, by_id): work_id for item, work_id in zip(earlier, new_ids, strict=True)
+    }
     requests = []
     for item, config, work_id in zip(earlier, configs, new_ids, strict=True):
         dependencies = [
             successors[_first_of_series(by_id[name.lower()], by_id)] if name.lower() in by_id else name
             for name in item["depends_on"]
         ]
+        # A completed dependency holds nothing back, and the queue refuses one that has moved to the archive.
+        dependencies = [name for name in dependencies if by_id.get(name.lower(), {}).get("state") != "COMPLETED"]
         own = {"work_id": work_id, "config": config, "rerun_of": {"work_id": item["work_id"], "resume": resume}}
         requests.append({"depends_on": dependencies, **_fields(item, changes.fields), **own})
     await asyncio.to_thread(runs.approve, client, [request for request in requests if _is_command(request)])
@@ -133,7 +136,32 @@ async def rerun(
         else:
             has_new_code = _is_command(item) and run_config.code_of(config) != run_config.code_of(item["config"])
             added.append(Rerun(answer["work_id"], item, has_new_code))
+            if (later := newest[_first_of_series(item, by_id)]) != item["work_id"]:
+                warnings.append(
+                    f"{answer['work_id']} starts from {item['work_id']}, and replaces the later rerun {later}; "
+                    f"to keep the changes and the checkpoint of that one, cancel {answer['work_id']} and rerun {later}"
+                )
     return added, list(dict.fromkeys(warnings))
+
+
+async def _related(client: Client, earlier: Sequence[Item]) -> dict[str, Item]:
+    """Return by lower-case id the items, their groups, their dependencies and the groups of stopped dependencies."""
+    groups = sorted({item["group"] for item in earlier if item["group"]})
+    known = [item for group in groups for item in await group_items(client, group)]
+    by_id = {item["work_id"].lower(): item for item in (*known, *earlier)}
+    for name in dict.fromkeys(name for item in earlier for name in item["depends_on"]):
+        if name.lower() in by_id:
+            continue
+        try:
+            dependency = await Items(client).get(name)
+        except ApiError as error:
+            if error.code != "not_found":
+                raise
+            continue  # The cluster judges a missing dependency when the rerun is added.
+        by_id[name.lower()] = dependency
+        if dependency["state"] in STOPPED and dependency["group"]:
+            by_id |= {item["work_id"].lower(): item for item in await group_items(client, dependency["group"])}
+    return by_id
 
 
 def _is_command(item: Item) -> bool:

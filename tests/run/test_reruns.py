@@ -64,7 +64,10 @@ def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_
     assert best["values"]["loss"] == pytest.approx(expected, abs=0.001)
 
     changed = ("--set", "lr=5", "--timeout-s", 99, "--cpus", 0.5)
-    [again] = answer(cluster, "rerun", "s-2", *changed)["items"]
+    from_older = cluster.cli("work", "rerun", "--json", "s-2", *changed)
+    assert "s-2.3 starts from s-2, and replaces the later rerun s-2.2" in from_older.stderr
+    [again] = json.loads(from_older.stdout)["items"]
+    assert "work rerun s-2.3 --resume" in cluster.cli("work", "wait", "s-2.3", code=3).stderr
     assert answer(cluster, "wait", again["work_id"], code=3)["timeout_s"] == 99, "it has the old code"
     reruns = answer(cluster, "compare", "--group", "s")["reruns"]
     assert reruns["s-2.3"]["changed"] == ["arguments", "limits", "requirements"] and "s-2.2" not in reruns
@@ -83,3 +86,24 @@ def test_a_rerun_needs_a_finished_item_and_the_right_to_run_code(cluster):
     cluster.cli("work", "rerun", "--group", "later", "--", "echo", "mended")
     cluster.cli("work", "wait", "--group", "later")
     assert answer(cluster, "show", "after.2")["depends_on"] == ["later.2"]
+
+
+def test_a_rerun_waits_for_the_rerun_of_a_dependency_in_another_group(cluster):
+    cluster.cli("config", "set", "queue.retention_s=3600", role="admin")
+    cluster.cli("run", "--id", "prepare", "--max-attempts", 1, "--", "false")
+    cluster.cli("run", "--id", "use", "--depends-on", "prepare", "--wait", "--", "true", code=3)
+    cluster.cli("work", "rerun", "prepare", "--not-before", "+1h", "--", "true")
+    assert "replaces" not in cluster.cli("work", "rerun", "use").stderr
+    waiting = answer(cluster, "show", "use.2")
+    assert (waiting["state"], waiting["depends_on"]) == ("BLOCKED", ["prepare.2"])
+
+
+def test_a_rerun_does_not_need_a_completed_dependency_in_the_queue(cluster):
+    cluster.cli("run", "--id", "first", "--max-attempts", 1, "--", "false")
+    cluster.cli("run", "--id", "second", "--depends-on", "first", "--wait", "--", "true", code=3)
+    cluster.cli("config", "set", "queue.retention_s=1", role="admin")
+    cluster.cli("work", "rerun", "first", "--", "true")
+    cluster.cli("work", "wait", "first.2")
+    eventually(lambda: not cluster.get("n1", "/work/items?prefix=first.2").ok()["items"])
+    cluster.cli("work", "rerun", "second")
+    assert answer(cluster, "wait", "second.2")["state"] == "COMPLETED"

@@ -170,6 +170,9 @@ def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
             echo_err(f"to see its output: ringraft work logs {item['work_id']}")
             if can_reproduce(item):
                 echo_err(f"to run it on this machine: ringraft work reproduce {item['work_id']}")
+            if _can_resume(item):
+                rerun = f"ringraft work rerun {item['work_id']} --resume"
+                echo_err(f"to go on from its checkpoint: {rerun}, with a new --workdir or --timeout-s")
     else:
         results = map(_shown_result, found)
         rows = ((*_row(one), result and as_text(result)) for one, result in zip(found, results, strict=True))
@@ -179,6 +182,13 @@ def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
 def can_reproduce(item: Item) -> bool:
     """Return whether the item runs uploaded code on one machine, so that ``work reproduce`` is worth suggesting."""
     return bool(item.get("game") or item.get("runs_code")) and not item.get("gang")
+
+
+def _can_resume(item: Item) -> bool:
+    """Return whether the item is a user's own command and has left a checkpoint."""
+    from ringraft.base.run_config import RUN_TYPE
+
+    return item["work_type"] == RUN_TYPE and "checkpoint" in item and not item.keys() & {"origin", "campaign"}
 
 
 def _shown_result(item: Item) -> Any:
