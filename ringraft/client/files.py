@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.subject import given, if_found, part, since_release
-from ringraft.client.training import Deleting
+from ringraft.client.training import _Deleting
 
 if TYPE_CHECKING:
     from ringraft.responses import files
@@ -17,7 +17,7 @@ PROBE_S: Final = 10.0
 FIRST_BYTE: Final = {"Range": "bytes=0-0"}
 
 
-class Files(Deleting):
+class Files(_Deleting):
     """A file is named by its SHA-256."""
 
     async def all(self) -> list[files.File]:

@@ -23,7 +23,7 @@ class Policy(Subject):
     async def weights(self, types: Mapping[str, int], configs: Mapping[str, int]) -> scheduling.Weights:
         return await self._changed("/work/weights", types=types, configs=configs)
 
-    async def limits(self, limits: Sequence[Mapping[str, Any]] = ()) -> scheduling.NodeLimits:
+    async def limits(self, limits: Sequence[Mapping[str, Any]] = ()) -> parts.Items[scheduling.NodeLimit]:
         return await self._changed("/work/limits", limits=limits)
 
     async def shares(self, shares: Sequence[Mapping[str, Any]] = ()) -> scheduling.Shares:

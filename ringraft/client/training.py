@@ -16,7 +16,7 @@ REGISTER_S: Final = 120.0
 """The least time for adding a game. The leader must first fetch and replicate its archive, which may be large."""
 
 
-class Deleting(Subject):
+class _Deleting(Subject):
     async def _delete(self, body: dict[str, Any], key: str | None) -> RunsDeleted:
         key = key or self.client.new_key()
         while True:
@@ -25,7 +25,7 @@ class Deleting(Subject):
                 return answer
 
 
-class Games(Deleting):
+class Games(_Deleting):
     """The registered and the built-in games."""
 
     async def add(self, bundle: str, *, key: str | None = None) -> training.GameAdded:
@@ -103,7 +103,7 @@ class Datasets(Subject):
                 return done
 
 
-class Models(Deleting):
+class Models(_Deleting):
     """The best model of each variant or experiment. A model is the SHA-256 of its file."""
 
     async def all(self) -> list[training.Models]:

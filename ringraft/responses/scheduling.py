@@ -32,10 +32,6 @@ class NodeLimit(TypedDict):
     work_type: str
     limit: int
     held: dict[str, int]
-
-
-class NodeLimits(TypedDict):
-    items: list[NodeLimit]
     warnings: NotRequired[list[str]]
 
 

@@ -16,7 +16,6 @@ from ringraft.responses.parts import Items
 from ringraft.responses.scheduling import (
     DefaultShare,
     NodeLimit,
-    NodeLimits,
     Quarantine,
     QuarantineLifted,
     Set,
@@ -206,7 +205,7 @@ async def lift_quarantine(call: Call) -> QuarantineLifted:
     return cast(QuarantineLifted, await commit(call, call.command(LIFT_ONE, op), LIFT_ONE))
 
 
-async def limits(call: Call) -> NodeLimits:
+async def limits(call: Call) -> Items[NodeLimit]:
     """Return every limit on concurrent leases, with the leases that count against it."""
     tables = call.node.replica.machine.tables
     held = tables.indexes.held_types
@@ -221,7 +220,8 @@ async def limits(call: Call) -> NodeLimits:
         }
         for (name, work_type), record in sorted(tables.node_limits.items())
     ]
-    return cast(NodeLimits, _with_warnings({"items": items}, _limit_warnings(tables, tables.node_limits)))
+    rows = zip(sorted(tables.node_limits), items, strict=True)
+    return {"items": [_with_warnings(row, _limit_warnings(tables, [key])) for key, row in rows]}
 
 
 async def quarantine(call: Call) -> Items[Quarantine]:
@@ -252,7 +252,7 @@ def _limit_routes() -> list[Route]:
               doc="Leases are counted in the log, not from what a node reports. A node's own limit overrides the "
                   "limit for all nodes, and 0 keeps the type off the node. Existing leases continue."),
         Route("GET", "/work/limits", limits, (Role.READER,), "List the limits on concurrent leases", "work",
-              answers=[Answer(200, "All limits.", NodeLimits)],
+              answers=[Answer(200, "All limits.", Items[NodeLimit])],
               consistency=Consistency.STALE),
         Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected variants", "work",
               answers=[Answer(200, "Quarantined variants (`is_held`) and suspected ones.", Items[Quarantine])],

@@ -85,7 +85,7 @@ async def limits(target: Target, given: tuple[str, ...], node: str | None) -> No
       ringraft work limits --set training=1 --node gpu-1
     """
     found = await Policy(target.client).limits([{"node_id": node, **_limit(word)} for word in given])
-    warn(found.get("warnings", ()))
+    warn(dict.fromkeys(warning for row in found["items"] for warning in row.get("warnings", ())))
     render(found, LIMITS)
 
 

@@ -154,7 +154,7 @@ async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> 
         assert len((await leader.post("/work/claim", {"node_id": "w3", "max_items": 9}))[1]["items"]) == 2
         assert (await follower.get("/work/limits"))[1]["items"] == [
             {"node_id": None, "work_type": "evaluation", "limit": 1, "held": {"w2": 1, "w3": 1}},
-            {"node_id": "w2", "work_type": "sync", "limit": 0, "held": {"w2": 0}},
+            {"node_id": "w2", "work_type": "sync", "limit": 0, "held": {"w2": 0}, "warnings": [Naming("w2")]},
         ]
         for bad in ({"limits": []}, {"limits": [{"work_type": "sync", "limit": -1}]}):
             status, body, _ = await leader.post("/work/limits", bad)
