@@ -47,13 +47,15 @@ def match_warnings(settings: LoopSettings, game: Declaration) -> Iterator[str]:
     if share <= budget.MATCH_SHARE or games <= TRIAL_GAMES * generations:
         return
     played = "that num_games stands for" if game.trainer_plays else "of self-play"
+    # Without self-play, a larger num_games only adds rating games.
+    more = "set num_games to the games that a training plays" if game.trainer_plays else "raise num_games"
     cause, lower = "", ["judge_games", "rating_share", *(() if settings.endless else ("final_games",))]
     if game.round_games > 1:
         cause, lower = f", because a round has {game.round_games:,} games", [*lower, "match.deals_per_round"]
     yield (
         f"in {generations:,} generations, matches will play about {games:,} games for the {selfplay_games:,} {played}, "
         f"which is {share:.0%} of all{cause}; to keep them to {budget.MATCH_SHARE:.0%}, "
-        f"raise num_games, or lower {', '.join(lower[:-1])} or {lower[-1]}"
+        f"{more}, or lower {', '.join(lower[:-1])} or {lower[-1]}"
     )
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, even_note, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings import points
-from ringraft.training.ratings.score import Lead, pooled
+from ringraft.training.ratings.score import Lead, Score, pooled
 from ringraft.training.ratings.statistics import Interval
 from ringraft.training.ratings.verdict import Played, Run, State, Verdict, is_outclassed
 
@@ -127,12 +127,18 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
     for pairs in dict.fromkeys(filter(None, ((gain,), tuple(found.step)))):
         if pairs[0].model == found.model:
             is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
-            lead = "" if is_beside_answer else f", for {pooled([pair.score for pair in pairs]).lead.text()}"
+            score = pooled([pair.score for pair in pairs])
+            lead = "" if is_beside_answer and not _is_record_misleading(score) else f", for {score.lead.text()}"
             clauses.append(_games(pairs, generations) + lead)
     doubt = ""
     if found.state is State.UNCLEAR and headline.score.side():
         doubt = "; single models scatter, so that does not settle where the run is going"
     return f"{'; '.join(clauses).replace('g', 'G', 1)}{even_note(gain.score.players)}{doubt}."
+
+
+def _is_record_misleading(score: Score) -> bool:
+    """Whether one side has won more rounds, and the other has earned more points."""
+    return score.tally.has_points and (score.tally.wins - score.tally.losses) * score.lead.interval.value < 0
 
 
 def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:

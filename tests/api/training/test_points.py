@@ -113,6 +113,19 @@ async def test_the_verdict_leads_with_the_points(run):
     assert " points a game (" in answer_text(verdict)
 
 
+async def test_a_trainer_that_plays_is_not_advised_to_raise_num_games_for_fewer_matches(run, tmp_path):
+    text = re.sub(r'selfplay: .*\n|"{files_list}", ', "", GAME % 4)
+    await run.post("/games", **await upload(run.api.node, tmp_path, text=text))
+    [warning] = [text for text in (await run.post("/loop/start", **TOY))["warnings"] if "matches will play" in text]
+    assert "raise num_games" not in warning and "judge_games" in warning
+
+
+async def test_a_record_that_goes_against_the_points_is_given_with_them(run):
+    await run.loop(BOLD, 7, endless=True, num_games=400, games_per_item=100)
+    detail = (await run.progress())["verdict"]["detail"]
+    assert re.search(r"lost \d+ against generation 1, for \+[\d.]+ points a game", detail), detail
+
+
 @pytest.mark.parametrize("run", [1], indirect=True)
 async def test_the_headline_of_one_player_is_the_mean_score_of_the_rating_games_that_count(run):
     await run.loop([(7, 7)], 2, endless=True, gate=False)
