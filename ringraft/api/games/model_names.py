@@ -41,6 +41,8 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     except Problem as problem:
         raise UnknownModel(problem.detail) from None
     found = next((key for key in keys if key in runs or variants.is_used(tables, key)), None)
+    if found is None and variant and RunKey.has_name(name):
+        return key_of(tables, name)
     if found is not None or variant:
         return found
     named = sorted(key for key in {*tables.lineages, *tables.configs} if RunKey.of(key).name == name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Any, TypeVar, cast
 
@@ -10,7 +10,7 @@ from ringraft.api.games import game_catalog
 from ringraft.auth.problems import Problem
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.outcomes import first_few
-from ringraft.base.run_name import group_hint
+from ringraft.base.run_name import group_hint, with_seed
 from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
@@ -100,6 +100,30 @@ def resolved(tables: Tables, given: str, use: Use) -> str:
 
 def variant_of(tables: Tables, given: str, use: Use) -> str:
     return RunKey.of(resolved(tables, given, use)).variant
+
+
+def variant_of_runs(tables: Tables, given: str, names: Sequence[str], use: Use) -> str:
+    """Like ``variant_of``, for runs or groups of seeds of the game ``given``, if all are of one variant."""
+    default = variant_of(tables, given, use)
+    runs = [RunKey.join(given, name) for name in names] if names and not RunKey.has_name(given) else [given]
+    found = {RunKey.of(_run_or_first_seed(tables, run, use)).variant for run in runs}
+    return found.pop() if len(found) == 1 else default
+
+
+def _run_or_first_seed(tables: Tables, given: str, use: Use) -> str:
+    game, name = RunKey.split(given)
+    if (key := find(tables, given, use)) in all_runs(tables) or not RunKey.of(key).name:
+        return key
+    return find(tables, RunKey.join(game, with_seed(name, 1)), use)
+
+
+def namesake_warnings(tables: Tables, given: str, key: str) -> list[str]:
+    """Warn if ``given`` creates the run ``key``, while other commands have taken it for another run."""
+    if not RunKey.of(key).name or is_used(tables, key):
+        return []
+    if not (others := fitting(tables, given, all_runs(tables) - {key})):
+        return []
+    return [f"{key} is a new run; to continue {first_few(others, NAMES_SHOWN)}, write that name in full"]
 
 
 def used_key(tables: Tables, given: str, use: Use) -> str:

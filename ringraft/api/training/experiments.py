@@ -25,9 +25,10 @@ RECENT: Final = 12
 async def compare(call: Call) -> Experiments:
     await call.node.replica.wait_archived()
     tables = call.node.replica.machine.tables
-    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ)
+    names = call.query.get("names", ())
+    variant = variants.variant_of_runs(tables, call.query["config"], names, variants.Use.READ)
     known = keys_of(tables, variant)
-    named = [key for name in call.query.get("names", ()) for key in _keys_of_name(tables, variant, name, known)]
+    named = [key for name in names for key in _keys_of_name(tables, variant, name, known)]
     keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
     until = call.query.get("generation")
     lines = await lines_of(call.node, variant, keys)

@@ -112,6 +112,9 @@ class Loops(plans.Plans):
             started["warnings"] += lineage_warnings.of_trainer(
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
+            if (game := call.body.get("board_type")) and "num_players" not in call.body:
+                given = RunKey.join(game, call.body.get("name") or "")
+                started["warnings"] += variants.namesake_warnings(tables, given, record.key)
             if (takes_best or settings_of(record).model) and not call.body.get(continuation.KEEP):
                 started["warnings"] += continuation.warnings(tables, record, call.body)
         return started

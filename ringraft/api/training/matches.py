@@ -63,7 +63,7 @@ class Matches(plans.Plans):
     async def _request(self, call: Call) -> Body:
         """Each model plays as it is rated. Parameters in which the experiments differ take the game's defaults."""
         tables = call.node.replica.machine.tables
-        variant = variants.variant_of(tables, call.body["config"], variants.Use.CHANGE)
+        variant = variants.variant_of_runs(tables, call.body["config"], call.body["names"], variants.Use.CHANGE)
         if len(set(call.body["names"])) == 1 and "generations" not in call.body:
             raise Problem(
                 "invalid_field", f"/names: has {call.body['names'][0]} twice; name two runs, or two generations"

@@ -340,7 +340,8 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
         render(started, printed(started["id"]))
         return ExitCode.OK
     report = await plans.follow(target.client, plans.GAUNTLET, started["id"])
-    matches = (await Ratings(target.client).compare(game, consistency="linearizable"))["matches"]
+    runs = list(dict.fromkeys(names))
+    matches = (await Ratings(target.client).compare(game, runs, consistency="linearizable"))["matches"]
     own = next((one for one in matches if one["id"] == started["id"]), None)
     told = _match_lines(own) if own else [f"It is {report['state']}: ringraft gauntlet status {started['id']}"]
     render(own or report, *map(printed, told))

@@ -67,7 +67,7 @@ async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(
         await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 3}))
         assert (await ok(api.get("/training/progress?config=toy:t")))["config"] == "toy_3p:t"
         assert (await ok(api.get("/training/progress?config=toy_2p:t")))["config"] == "toy_2p:t"
-        assert "write toy_3p:t" in (await run("match", "toy:t@3", "toy:t@2"))[2]
+        assert "toy_3p:t has no generation 3" in (await run("match", "toy:t@3", "toy:t@2"))[2]
         await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 4}))
         assert "write toy_3p:t or toy_4p:t" in (await run("matrix", "toy:t"))[2]
 

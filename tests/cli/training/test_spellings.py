@@ -90,6 +90,9 @@ CREATING = ("campaign create", "loop start")
 def corrected(spelling, command):
     """Return the answer of release 0.7.0, unless that was wrong."""
     released = RELEASED[spelling][command]
+    if spelling in ("discs:twin", "discs:both") and command.startswith("loop start"):  # A warning names the others.
+        runs = {run for run in RUNS if run.endswith(spelling.removeprefix("discs"))}
+        return " ".join([released, *sorted({*runs, spelling.replace(":", ".hex7_2p:")})])
     if command.startswith(CREATING):
         return released
     if spelling in ("discs:big", "discs.hex7:big"):
@@ -122,3 +125,28 @@ async def test_a_name_of_two_runs_is_refused_with_both_and_a_deleted_run_counts_
         assert (await shell.json("model list discs:twin"))["config"] == twins[1]
         gauntlet = await shell.json(f"work show {await shell.id('gauntlet start discs:twin')}")
         assert gauntlet["config"]["board_type"] == "discs.square8"
+
+
+async def test_runs_of_another_variant_are_compared_matched_and_forked_by_their_short_names(run_at, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=BOTH)))
+        for key in ("discs.hex7_2p", *(f"discs.square8_3p:{name}" for name in ("a", "b", "s-seed1", "s-seed2"))):
+            await train(api, key, tmp_path)
+        shell = Shell(run_at, node)
+        for runs in ("discs:s", "discs:a discs:b", "discs:a discs:s"):
+            assert (await shell.json(f"elo compare {runs}"))["config"] == "discs.square8_3p"
+        assert "discs.square8_3p:a" in await shell.error("elo compare discs:a discs:-")
+        played = [await shell.id(f"elo match {runs}") for runs in ("discs:a discs:b", "discs:a@2 discs:a@1")]
+        assert {one["id"] for one in (await shell.json("elo compare discs:a"))["matches"]} == set(played)
+        await shell.id("loop start discs.square8_3p:fork from=discs:a@1")
+
+
+async def test_a_start_warns_if_it_takes_a_short_name_from_another_run(run_at, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=BOTH)))
+        await train(api, "discs.square8_3p:big", tmp_path)
+        shell = Shell(run_at, node)
+        for run, is_warned in (("discs.square8_2p:big", False), ("discs:new", False), ("discs:big", True)):
+            warnings = (await shell.json(f"loop start {run} endless=true"))["warnings"]
+            assert any("discs.square8_3p:big" in warning for warning in warnings) == is_warned
+        assert "is a new run" not in (await shell._run("loop start discs:all --all-variants endless=true"))[2]
