@@ -69,7 +69,7 @@ async def test_a_run_of_another_variant_is_read_by_its_game_and_named_in_errors(
         assert (await ok(api.get("/training/progress?config=toy_2p:t")))["config"] == "toy_2p:t"
         assert "toy_3p:t has no generation 3" in (await run("match", "toy:t@3", "toy:t@2"))[2]
         await ok(api.post("/loop/start", {"board_type": "toy", "name": "t", "endless": True, "num_players": 4}))
-        assert "write toy_3p:t or toy_4p:t" in (await run("matrix", "toy:t"))[2]
+        assert "could mean toy_3p:t, toy_4p:t" in (await run("matrix", "toy:t"))[2]
 
 
 async def test_groups_get_the_verdict_and_one_table_has_every_curve(run_at, tmp_path, monkeypatch):
