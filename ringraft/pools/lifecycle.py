@@ -21,6 +21,7 @@ from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import FAILURES_MAX, offer_key
 from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
 from ringraft.pools.replacing import poorest
+from ringraft.pools.status import is_outdated
 from ringraft.pools.waiting import Activity
 from ringraft.state.cluster.decide.enrolment import token_of
 from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, MoveMachine, NoteMachine, Release
@@ -299,6 +300,9 @@ class _Round:
             return None if self._owed_gpus(machine) else MoveMachine(name, RUNNING)
         if entry is not None and entry.phase is Phase.ENDING and entry.detail:
             return failure(self._tables, machine, entry.detail, most=BAD_HOSTS_MAX, avoid_ms=0)
+        if entry is not None and (entry.phase is Phase.QUEUED or entry.is_stuck) and is_outdated(self._record, machine):
+            # The change may be what lets a machine start, and the pool rents no other while one is queued.
+            return self._give_back(machine, "pool.yaml has changed before it could start")
         if entry is not None and entry.phase is Phase.QUEUED and machine.state != BOOTING:
             return MoveMachine(name, QUEUED) if machine.state == REQUESTED else None
         if entry is not None and machine.state != BOOTING:

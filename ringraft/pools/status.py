@@ -143,7 +143,10 @@ def outdated(tables: Tables, record: PoolRecord) -> Iterator[PoolProblem]:
     """The machines that run an older pool.yaml. That may be meant, so only the pool's own view tells of them."""
     if names := [one.node_id for one in machines_of(tables, record.name) if is_outdated(record, one)]:
         count = "1 machine runs" if len(names) == 1 else f"{len(names)} machines run"
-        fix = f"to replace one once its items have ended, run ringraft node drain {names[0]}"
+        if joined := [name for name in names if name in tables.nodes]:
+            fix = f"to replace one once its items have ended, run ringraft node drain {joined[0]}"
+        else:
+            fix = f"to replace one, wait until it has joined, and run ringraft node drain {names[0]}"
         yield PoolProblem(record.name, Kind.POOL_OUTDATED, False, f"{count} an older pool.yaml ({_listed(names)})", fix)
 
 

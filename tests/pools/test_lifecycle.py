@@ -495,6 +495,35 @@ async def test_machines_of_an_older_pool_yaml_are_named_until_they_are_drained(w
     assert not outdated() and "WORK_RELEASED" not in dict(world.events)
 
 
+@pytest.mark.parametrize(("phase", "is_stuck"), [(Phase.QUEUED, False), (Phase.STARTING, True)])
+@simulated
+async def test_a_machine_that_waits_or_cannot_start_is_replaced_when_pool_yaml_is_corrected(world, phase, is_stuck):
+    world.market.first_phase, world.market.is_stuck, world.boot_s = phase, is_stuck, 10_000
+    world.add_pool()
+    world.add()
+    await world.after(40)
+    [old] = world.machines()
+    world.add_pool(idle_s=5)
+    await world.after(20)
+    assert [one.node_id for one in world.machines()] == [old.node_id]
+    world.add_pool(image="corrected")
+    await world.until(lambda: len(world.market.requests) == 2 and old.node_id not in world.tables.machines, 50)
+    record = world.tables.pools["cheap"]
+    assert (record.ended[0].why, record.failed_starts, record.avoided) == (Naming("pool.yaml has changed"), 0, ())
+
+
+@simulated
+async def test_the_advice_to_drain_an_older_machine_says_that_it_must_join_first(world):
+    world.boot_s = 100
+    world.add_pool()
+    world.add()
+    await world.until(lambda: world.states() == ["booting"], 60)
+    world.add_pool(image="newer")
+    await world.after(20)
+    [problem] = status.outdated(world.tables, world.tables.pools["cheap"])
+    assert (world.states(), problem.fix) == (["booting"], Naming("has joined", "ringraft node drain"))
+
+
 @simulated
 async def test_machines_that_cannot_start_go_before_the_boot_timeout_and_pause_the_pool_with_the_reason(world):
     world.market.is_stuck, world.market.detail, world.boot_s = True, "ImagePullBackOff", 10_000
