@@ -84,6 +84,7 @@ class Trial:
         self._report = Report(self._name)
         self._view: Pool | None = None
         self._machine: RentedMachine | None = None
+        self._shown_wait = ""
         self._step, self._begun_s = STEPS[0], time.monotonic()
 
     async def run(self) -> Report:
@@ -284,6 +285,7 @@ class Trial:
             if self._machine is not None and condition(self._machine):
                 return True
             self._require_machine(is_gone=is_gone)
+            self._show_wait()
             return False
 
         await self._poll(holds)
@@ -333,6 +335,13 @@ class Trial:
         urgent = (one["detail"] for one in view["problems"] if one["is_urgent"])
         if (machine is None or machine["state"] == "queued") and (detail := next(urgent, None)):
             raise _StepFailed(detail)
+
+    def _show_wait(self) -> None:
+        """A queue has no timeout but ``--limit-s``, and only its reason tells whether the wait can end."""
+        machine = self._machine
+        if machine is not None and machine["state"] == "queued" and machine["detail"] not in ("", self._shown_wait):
+            self._shown_wait = machine["detail"]
+            echo_err(f"queued: {self._shown_wait}")
 
     def _last_word(self) -> str:
         if self._machine is not None:
