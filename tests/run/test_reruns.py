@@ -16,6 +16,8 @@ lr, seed = float(sys.argv[1]), int(sys.argv[2])
 saved = pathlib.Path(os.environ["RINGRAFT_CHECKPOINT_DIR"], "step")
 start = int(saved.read_text()) if saved.exists() else 0
 saved.write_text(str(start + 10 * seed))
+with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as metrics:
+    print(json.dumps({"step": start, "error": 100 - start}), file=metrics)
 assert seed != BROKEN_SEED
 print(json.dumps({"loss": lr * seed, "start": start}))
 """
@@ -53,6 +55,8 @@ def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_
     starts = {row["work_id"]: row["start"] for row in table["items"]}
     assert starts == {"s-1": 0, "s-2.2": 30, "s-3": 0, "s-4.2": 30}
     assert table["reruns"]["s-2.2"] == {"rerun_of": "s-2", "changed": ["code"]}
+    rows = {row["work_id"]: row for row in answer(cluster, "compare", "--group", "s", "--sort", "max.error")["items"]}
+    assert (rows["s-2.2"]["min.error"], rows["s-2.2"]["max.error"]) == (70, 100), "the steps before the rerun count"
     assert "rerun with other code" in cluster.cli("work", "compare", "--group", "s").stdout
     assert answer(cluster, "retry", "--group", "s")["count"] == 0
     assert answer(cluster, "show", "s-2") == before

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
@@ -30,6 +30,8 @@ class Series:
     first: tuple[int, tuple[int, ...]]
     newest: tuple[int, tuple[int, ...]]
     """The ``seq`` and the checksums of the ``PARTS`` of its oldest and its newest item."""
+    extremes: dict[str, Mapping[str, fields.Cell]] = field(default_factory=dict)
+    """Each item's lowest and highest value, by its id."""
 
 
 def add_items(
@@ -54,10 +56,12 @@ def add_items(
             metrics |= fields.numbers(msgspec.json.decode(text))
         error = item.error.partition("\n")[0][:ERROR_CHARS_MAX] if item.error else None
         parameters = {"work_type": spec.new.work_type, **parameters}
-        row = None
-        if series_by_id is not None and (row := _row_of(builder.table, item, config, series_by_id)) is None:
-            continue
-        lowest_and_highest = extremes.get(key, {})
+        row, lowest_and_highest = None, extremes.get(key, {})
+        if series_by_id is not None:
+            row = _row_of(builder.table, item, config, series_by_id)
+            lowest_and_highest = _with_resumed(series_by_id[spec.id], item, lowest_and_highest)
+            if row is None:
+                continue
         builder.add(
             spec.work_id,
             item.state.value,
@@ -91,6 +95,17 @@ def _row_of(table: Table, item: Item, config: Mapping[str, Any], series_by_id: d
         pairs = zip(PARTS, series.first[1], series.newest[1], strict=True)
         table.reruns[series.row]["changed"] = [part for part, first, newest in pairs if first != newest]
     return series.row if series.newest == own else None
+
+
+def _with_resumed(series: Series, item: Item, own: Mapping[str, fields.Cell]) -> Mapping[str, fields.Cell]:
+    """Return an item's extremes over its whole training, which for a resumed rerun began in the earlier item."""
+    new, merged = item.spec.new, dict(own)
+    for name, earlier in series.extremes.get(new.rerun_of.lower(), {}).items() if new.resumes else ():
+        values = [value for value in (earlier, own.get(name)) if isinstance(value, int | float)]
+        merged[name] = min(values) if name.startswith("min.") else max(values)
+    if merged:
+        series.extremes[item.spec.id] = merged
+    return merged
 
 
 def _checksum(values: Mapping[str, Any]) -> int:
