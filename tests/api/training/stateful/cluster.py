@@ -112,6 +112,10 @@ class Cluster:
         done = await asyncio.to_thread(forking.run, "ringraft", *words, cwd=folder, environment=environment)
         return done.returncode, done.stderr
 
+    @property
+    def tables(self):
+        return self._node.replica.machine.tables
+
     def check_state(self):
         invariants.check(self._node.replica.machine)
 
