@@ -37,6 +37,8 @@ class Container:
         self.address, self.log = address, log
         self._plane, self._network = plane, Namespace()
         self._process: subprocess.Popen[bytes] | None = None
+        self._first: list[psutil.Process] = []
+        """Its first process, once that was seen. It outlives bwrap, which ends with the thread that started it."""
         number = int(address.rpartition(".")[2])
         self._link = f"pod{number}"
         # The hardware address stays the same after a restart, so that no neighbour has an old one.
@@ -68,23 +70,25 @@ class Container:
     @property
     def exit_code(self) -> int | None:
         """None while it runs. A signal gives 128 more than its number."""
+        self._first = self._first or self.processes()[:1]
         return None if self._process is None else self._process.poll()
 
     def processes(self) -> list[psutil.Process]:
         """The first is the container's own first process."""
         with contextlib.suppress(psutil.Error):
-            if self._process is not None and self.exit_code is None:
+            if self._process is not None and self._process.poll() is None:
                 return psutil.Process(self._process.pid).children(recursive=True)
         return []
 
     def signal(self, number: signal.Signals) -> None:
         """Signal the first process. All others end with it."""
-        for process in self.processes()[:1]:
+        for process in self.processes()[:1] or self._first:
             with contextlib.suppress(psutil.Error):
                 process.send_signal(number)
 
     def close(self) -> None:
         if self._process is not None:
+            self.signal(signal.SIGKILL)
             self._process.kill()
             self._process.wait()
         self._plane.network.ip([f"link delete {self._link}"])
