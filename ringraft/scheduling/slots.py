@@ -306,7 +306,7 @@ def _running(tables: Tables) -> Iterator[Item]:
 
 def _waiting(tables: Tables) -> Iterator[_Competitor]:
     """Yield the campaigns and the classes that have work, or an engine. Urgent work does not compete."""
-    urgent = {class_of_shape(shape) for shape in campaign_workers.urgent_shapes(tables, None, "")}
+    urgent = {class_of_shape(shape) for shape in campaign_workers.urgent_shapes(tables, None, None)}
     productive = {campaign.name for campaign in campaigns.productive_campaigns(tables)}
     for name, campaign in tables.campaigns.items():
         order, key = campaign.order, campaigns.class_of(campaign.order)

@@ -14,7 +14,7 @@ from tests.state.support import code, new_item
 
 REPORT_MS, WARM_UP_MS = 60_000, 240_000
 ENGINE = engines.Engine(games=20, is_due=True, has_room=True, switches_models=True, warm_up_ms=WARM_UP_MS)
-OFFER = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": []}})
+OFFER = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": [], "training": []}})
 
 
 class Fleet(Leader):
@@ -27,14 +27,14 @@ class Fleet(Leader):
         for node in self.leases:
             self.join(node)
 
-    def join(self, node, version="0.8.0"):
-        self.done(ops.RegisterNode(node, 1, ("worker",), None, b"", (), version, OFFER))
+    def join(self, node, version="0.8.0", capabilities=b""):
+        self.done(ops.RegisterNode(node, 1, ("worker",), None, capabilities, (), version, OFFER))
 
-    def add_run(self, name, weight=10):
+    def add_run(self, name, weight=10, items=10**6, **fields):
         stored = declaration.encode(declaration.Declaration(is_continuous=True))
         self.done(ops.AddGame(name, name.encode() * 32, ("random",), (), stored, needs_release=8, is_continuous=True))
         self.done(ops.SetWeights(configs=((f"{name}_2p", weight),)))
-        self.start_loop(10**6, f"loop-{name}", has_lead=False, class_key=f"{name}_2p")
+        self.start_loop(items, f"loop-{name}", has_lead=False, class_key=f"{name}_2p", **fields)
 
     def claim_on(self, node):
         claim = self.slots.advise(self.tables, ops.Claim(node, None, 1, None, None), self.log_ms)
@@ -50,19 +50,23 @@ class Fleet(Leader):
         for _ in range(reports):
             for node, lease in self.leases.items():
                 if lease is not None and self.tables.items[lease[0]].spec.new.work_type == "selfplay":
-                    self.leases[node] = self._report(lease)
+                    self.leases[node] = self.report(lease)
                 if self.leases[node] is None:
                     self.leases[node] = self.claim_on(node)
                     self.starts += 1
             self.held.update(self.holders())
             self.done(ops.Tick(), report_ms)
 
-    def _report(self, lease):
-        item, successor = self.tables.items[lease[0]], None
+    def ask(self, lease):
+        item = self.tables.items[lease[0]]
         verdict = engines.decide(self.tables, self.slots, item, ENGINE, self.log_ms)
         if verdict.taker is not None:
             self.slots.note_move(item, verdict.taker)
-        elif verdict.action == "next":
+        return verdict.action
+
+    def report(self, lease):
+        successor = None
+        if self.ask(lease) == "next":
             successor = self._started(self.done(ops.GrantSuccessor(*lease)))
         assert self.finish(lease) == "done"
         return successor
@@ -100,6 +104,28 @@ def test_matches_take_one_slot_and_another_only_after_a_warm_up():
     assert fleet.holders() == {"a": 3, "evaluation": 1}
     fleet.run(3)
     assert fleet.holders() == {"a": 2, "evaluation": 2}
+
+
+@pytest.mark.parametrize("steps", ["aAbcBc", "abABc", "abAcBc", "aAcbBc", "abBcAc"])
+def test_a_training_that_needs_a_whole_worker_stops_no_engine_of_another_at_any_moment(steps):
+    """The engines a and b ask, A and B are their exits, and c is a claim of their worker."""
+    fleet, cpus = Fleet(0), [msgpack.packb({"cpus": count}) for count in range(3)]
+    for node in ("w0", "w1"):
+        fleet.join(node, capabilities=cpus[2])
+    fleet.add_run("a", items=1, requirements=cpus[1], train={"requirements": cpus[2]})
+    own, others = {name: fleet.claim_on("w0") for name in "ab"}, [fleet.claim_on("w1") for _ in range(2)]
+    own["a"] = fleet.report(own["a"])
+    for step in steps:
+        if step == "c":
+            claimed = fleet.claim_on("w0")
+        elif step in own:
+            assert fleet.ask(own[step]) == "stop"
+        else:
+            assert fleet.finish(own[step.lower()]) == "done"
+        for _ in range(2):
+            assert [fleet.ask(lease) for lease in others] == ["next", "next"]
+            fleet.done(ops.Tick(), 2000)
+    assert fleet.tables.items[claimed[0]].spec.new.work_type == "training"
 
 
 def test_a_user_s_item_gets_one_slot_at_once():

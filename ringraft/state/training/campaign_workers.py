@@ -162,8 +162,8 @@ def _has_urgent_work(tables: TrainingTables, work_types: WorkTypes, spare: FreeC
     return any(is_for_worker(tables, shape, spare) for shape in urgent_shapes(tables, work_types, spare.node_id))
 
 
-def urgent_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str) -> list[ShapeKey]:
-    """Return the shapes of the urgent work that is ready, or due for a claim of this worker (lower-case id)."""
+def urgent_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str | None) -> list[ShapeKey]:
+    """Return the shapes of the urgent work that is ready, or due for this worker (lower-case id; None for any)."""
     return [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, node_id)]
 
 
@@ -197,13 +197,13 @@ def _queued_urgent_shapes(tables: TrainingTables, work_types: WorkTypes) -> Iter
             yield from ready.shapes
 
 
-def _due_training_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str) -> Iterator[ShapeKey]:
+def _due_training_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str | None) -> Iterator[ShapeKey]:
     """Yield the shapes of the loops' trainings that are due and not yet created. Each targets its trainer, if any."""
     for campaign in productive_campaigns(tables):
         order = campaign.order
         if not order.is_loop_training or not _is_asked_for(order.work_type, work_types):
             continue
-        if not _avoids_worker(tables, order, node_id):
+        if node_id is None or not _avoids_worker(tables, order, node_id):
             shape = shape_of(tables, order)
             yield shape._replace(target_node=trainer_for(tables, key_of(order), shape))
 
