@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from statistics import median
 from typing import Final
 
 from ringraft.base.setup_wait import CHECKPOINT_WAIT
@@ -35,13 +34,10 @@ TIMEOUT_MS_MIN: Final = 1_800_000
 """A loop's item is ended after ``TIMEOUT`` times the usual time. The minimum lets an engine compile or tune itself."""
 PREDECESSORS_MIN: Final = 2
 """For a timeout, fewer predecessors count as none. A first training may only write a random network."""
-RETRY_FACTOR: Final = 4
-"""A training gets this many times as long as the failed one before it has run, up to ``NEW_KIND_TIMEOUT_MS_MIN``."""
-CHANGE_FACTOR: Final = 5
-"""With changed parameters or code, this many times the stage's longest recent run stands for the usual time."""
+NEW_KIND_FACTOR: Final = 5
 NEW_KIND_HUNG_MS_MIN: Final = 3_600_000
 NEW_KIND_TIMEOUT_MS_MIN: Final = 86_400_000
-"""The minimums for an item without predecessors. The runs before it may have been a quick test."""
+"""An item without predecessors gets this factor and these minimums. Its stage may have run only a quick test."""
 
 
 def hung_ms(tables: Tables, item: Item, worker: str) -> float:
@@ -51,7 +47,7 @@ def hung_ms(tables: Tables, item: Item, worker: str) -> float:
         return max(HUNG_MS_MIN, HUNG * usual_ms)
     if item.spec.new.timeout_ms is not None:
         return math.inf
-    return max(NEW_KIND_HUNG_MS_MIN * _batches_of(tables, item), HUNG * (_usual_after_change(tables, item) or 0))
+    return max(NEW_KIND_HUNG_MS_MIN * _batches_of(tables, item), HUNG * (_usual_for_new_kind(tables, item) or 0))
 
 
 def _batches_of(tables: Tables, item: Item) -> float:
@@ -73,20 +69,18 @@ def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
     if tables.version < TIME_OUT_SINCE or not is_of_loop(item.spec):
         return math.inf
     usual_ms = _usual_on(tables, item, worker)
-    times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)
-    if usual_ms is None or len(times_ms) < PREDECESSORS_MIN:
-        return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_after_change(tables, item) or math.inf))
-    return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms, HUNG * max(times_ms), _retry_limit_ms(tables, item))
+    predecessors = len(speeds.times_ms(tables, speeds.predecessors(tables, item), item))
+    if usual_ms is None or predecessors < PREDECESSORS_MIN or _follows_failed_training(tables, item):
+        return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_for_new_kind(tables, item) or math.inf))
+    return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms)
 
 
-def _retry_limit_ms(tables: Tables, item: Item) -> int:
-    """Return the least time for a training that follows a failed one, or 0. The trainer may have become slower."""
+def _follows_failed_training(tables: Tables, item: Item) -> bool:
+    """The trainer may have become slower, and a wrong timeout must not repeat until the loop fails."""
     loop = loops.loop_of(tables, item)
     if loop is None or loop.failed_tries is None:
-        return 0
-    if loop.failed_tries.purpose is not Purpose.TRAIN or loops.purpose_of(item) is not Purpose.TRAIN:
-        return 0
-    return min(NEW_KIND_TIMEOUT_MS_MIN, RETRY_FACTOR * loop.failed_tries.run_ms)
+        return False
+    return loop.failed_tries.purpose is Purpose.TRAIN and loops.purpose_of(item) is Purpose.TRAIN
 
 
 def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
@@ -97,13 +91,13 @@ def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
     usual_ms = None if is_continuous(tables, item) else speeds.usual_ms(tables, item)
     if usual_ms is None:
         return None
-    own_times_ms = speeds.times_ms(tables, speeds.timings_of(tables, worker, size_of(tables, item).kind), item)
-    return max(usual_ms, median(own_times_ms or [0]))
+    own = speeds.timings_of(tables, worker, size_of(tables, item).kind)
+    return max([usual_ms, *speeds.times_ms(tables, own, item)])
 
 
-def _usual_after_change(tables: Tables, item: Item) -> float | None:
+def _usual_for_new_kind(tables: Tables, item: Item) -> float | None:
     times_ms = speeds.times_ms(tables, speeds.timings_of_stage(tables, item), item)
-    return CHANGE_FACTOR * max(times_ms) if times_ms else None
+    return NEW_KIND_FACTOR * max(times_ms) if times_ms else None
 
 
 def seems_hung(tables: Tables, item: Item, grant: Grant, log_ms: int) -> bool:

@@ -117,7 +117,7 @@ def test_a_quick_first_training_ends_no_later_one_early():
     assert limit_of(leader, next_training(leader)) == 20 * 40
 
 
-def test_a_trainer_that_becomes_slower_gets_longer_after_each_failed_try():
+def test_a_trainer_that_becomes_slower_gets_a_day_after_a_failed_try():
     leader = trained(0.1)
     leader.finish(leader.start("a", "training")[0], 0.1)
     leader.finish(next_training(leader), 0.1)
@@ -127,9 +127,9 @@ def test_a_trainer_that_becomes_slower_gets_longer_after_each_failed_try():
         assert outcomes(leader, lease)[-1] == "timeout"
         leader.advance(1)
         [lease] = leader.start("b", "training") or leader.start("a", "training")
-    assert limit_of(leader, lease) == 4 * 31
+    assert limit_of(leader, lease) == 24 * HOUR
     assert leader.finish(lease, 40) == "done"
-    assert limit_of(leader, next_training(leader)) == 5 * 40
+    assert limit_of(leader, next_training(leader)) == 100 * 40, "the failure counts until a model has played"
 
 
 @pytest.mark.parametrize("work_type", STAGES)
@@ -162,7 +162,7 @@ def test_the_search_for_hangs_reads_no_config_of_an_item_on_time(speeds, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(hangs, "size_of", None)
         assert not hangs.hung_items(leader.tables, leader.log_ms)
-    leader.advance(52)
+    leader.advance(102)
     assert len(hangs.hung_items(leader.tables, leader.log_ms)) == 1
 
 
