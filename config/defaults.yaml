@@ -13,7 +13,7 @@ node:
   data_dir: data/p2p       # holds all persistent data; only one process can use it at a time
   priority: 0              # 0 to 1000; the modes bully and hybrid prefer the voter with the highest priority as leader
   log_level: INFO          # DEBUG, INFO, WARNING or ERROR
-  log_dir: null            # directory for NODE_ID.log; null: stderr only
+  log_dir: null            # directory for NODE_ID.log, of which 6 files of 64 MiB are kept; null: stderr only
   log_name: null           # that file's name without .log; null: the node id
   work_poll_interval_s: 5  # delay before a worker claims again after its long poll was interrupted
   cost_per_hour: null      # price of this machine in dollars per hour; the dashboard then shows spend and idle spend
