@@ -99,10 +99,12 @@ def games_alone(engine: stand_in.Engine, lives: Sequence[Life], file_s: float) -
 
 
 def account(lines: Sequence[dict[str, Any]], card_s: float, end_s: float) -> dict[str, Any]:
-    """Return what the journal says of matches, starts and the lag. A match that was killed counts for nothing here."""
-    ends_s = {line["pid"]: line["at_s"] for line in lines if line["stage"] == "end"}
-    matches = [line for line in lines if line["stage"] == "match" and line["pid"] in ends_s]
-    match_s = sum(max(0.0, min(end_s, ends_s[line["pid"]]) - line["at_s"]) for line in matches)
+    """Return what the journal says of the cards' time, starts and the lag. A program lasts until its last line."""
+    last_s = {line["pid"]: min(end_s, line["at_s"]) for line in lines}
+    match_s, selfplay_s = (
+        sum(max(0.0, last_s[line["pid"]] - line["at_s"]) for line in lines if line["stage"] == stage)
+        for stage in ("match", "selfplay")
+    )
     trainings = [line for line in lines if line["stage"] == "train"]
     lags: dict[str, tuple[int, int]] = {}
     for training in trainings:
@@ -110,6 +112,8 @@ def account(lines: Sequence[dict[str, Any]], card_s: float, end_s: float) -> dic
             lags.setdefault(name, (training["generation"] - 1 - generation, games))
     return {
         "match_share": match_s / card_s,
+        "idle_share": 1 - (match_s + selfplay_s) / card_s,
+        "games_written": sum(line["games"] for line in lines if line["stage"] == "file"),
         "starts": sum(line["stage"] == "selfplay" for line in lines),
         "trainings": len(trainings),
         "lag_mean": fmean(*zip(*lags.values(), strict=True)) if lags else None,
@@ -220,7 +224,10 @@ def show(figures: dict[str, Any]) -> None:
     print(f"{machine_line()}, load {figures['load']:.1f}")
     print(f"{figures['card_days']:.2f} days of a card, {figures['lives']} lives, {figures['trainings']} trainings")
     print(f"{figures['share']:.1%} of the {figures['games_alone']:,} games that the engine keeps alone")
-    print(f"{figures['match_share']:.1%} of the cards' time went to matches")
+    print(
+        f"{figures['match_share']:.1%} of the cards' time went to matches, and {figures['idle_share']:.1%} to nothing"
+    )
+    print(f"{1 - figures['games'] / max(1, figures['games_written']):.1%} of the written games reach no training")
     if len(figures["shares_of_runs"]) > 1:
         print("the runs' shares of the games: " + ", ".join(f"{share:.1%}" for share in figures["shares_of_runs"]))
     if figures["restarts_per_card_day"] is not None:
@@ -236,6 +243,7 @@ def main() -> None:
     parser.add_argument("--speed", type=float, help="how many times as fast the stand-in runs; default: the case's")
     parser.add_argument("--items", action="store_true", help="play ordinary items, and not continuously")
     parser.add_argument("--seed", type=int, default=0, help="for the lives of machines")
+    parser.add_argument("--journal", help="keep what each program did and when in this file, as lines of JSON")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     case = replace(CASES[options.case], speed=options.speed or CASES[options.case].speed)
@@ -245,6 +253,8 @@ def main() -> None:
         parser.error(f"these lives may need more than {SPARE_WORKERS} machines; lower --seconds or --speed")
     with Console(stderr=True).status("sleeping"), tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
         figures = asyncio.run(measure(Path(directory), case, options))
+        if options.journal:
+            shutil.copy(Path(directory, "journal"), options.journal)
     if options.json:
         print(json.dumps({"machine": machine_line(), **vars(options), "speed": case.speed, **figures}))
     else:

@@ -22,6 +22,8 @@ PARALLEL_GAMES = 256
 SIGMA = 0.3
 """Game lengths are log-normal."""
 POLL_S = 0.05
+MATCH_NOTE_S = 0.2
+"""A match notes this often that it runs, so that the time of one that is killed counts too."""
 WIN_SHARE = 0.6
 """Of a newer model, so that each passes its gate."""
 
@@ -106,7 +108,10 @@ class Program:
     def match(self, games: str, seed: str, candidate: str, opponent: str) -> None:
         count = int(games)
         self._note("match", games=count)
-        time.sleep(max(0.0, self._begun_s + max(schedule(self._engine, count, int(seed))) - time.monotonic()))
+        end_s = self._begun_s + max(schedule(self._engine, count, int(seed)))
+        while (left_s := end_s - time.monotonic()) > 0:
+            time.sleep(min(left_s, MATCH_NOTE_S))
+            self._note("playing")
         wins = round(count * (0.5 if generation_of(candidate) == generation_of(opponent) else WIN_SHARE))
         print(json.dumps({"wins": wins, "draws": 0, "losses": count - wins, "distinct": count}))
         self._note("end")
@@ -116,6 +121,7 @@ class Program:
         current = max(Path(models).glob("*/model"), default="") if os.path.isdir(models) else models
         name = f"{os.getpid()}-{number}"
         Path(out, name).write_text(json.dumps([name, games, generation_of(str(current))]))
+        self._note("file", games=games)
         return name
 
     def _note(self, stage: str, **fields: Any) -> None:
