@@ -35,6 +35,7 @@ class Engine(NamedTuple):
     switches_models: bool
     warm_up_ms: int
     """The time from its start to its first games, or until now. A stop loses about as much. At least ``report_s``."""
+    worker_slots: int
 
 
 class Verdict(NamedTuple):
@@ -63,7 +64,7 @@ def decide(tables: Tables, slots: Slots, item: Item, engine: Engine, log_ms: int
         return Verdict("stop", str(why))
     if not engine.has_room:
         return Verdict("keep")  # Its worker could not claim for a free slot either.
-    if (taker := slots.taker_of(tables, item, engine.warm_up_ms, log_ms)) is not None:
+    if (taker := slots.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms)) is not None:
         return Verdict("stop", f"its slot goes to {taker.label}", taker=taker)
     if engine.is_due or is_other_model:
         return Verdict("next", queued=queued)

@@ -4,7 +4,7 @@ An engine never frees its slot by itself, and a stop loses its games in flight. 
 that items end, cannot divide these slots. Two rules do:
 
 - A loop's training or match takes one engine's slot. Further matches wait for that slot for as long as a stop would
-  cost, and only then take another.
+  cost, and only then take another. Matches never take the slot of an engine beside which they fit.
 - All other work *competes* by its weights, which give each competitor a fair number of slots. Its *need* is the slots
   that it lacks, plus its debt: what it has lacked over time, in *turns*. A free slot goes to the greatest need. An
   engine gives its slot up when another need exceeds its own by ``MOVE_AT``. So a whole slot too many moves at once,
@@ -128,7 +128,7 @@ class Slots:
         assert item.grant is not None
         self._moves[item.spec.id] = _Move(item.grant.token, item.grant.node_id.lower(), taker)
 
-    def taker_of(self, tables: Tables, item: Item, warm_up_ms: int, log_ms: int) -> Taker | None:
+    def taker_of(self, tables: Tables, item: Item, warm_up_ms: int, worker_slots: int, log_ms: int) -> Taker | None:
         """Return the work that should get the slot of a running engine, or None."""
         assert item.grant is not None
         self._update_moves(tables, log_ms)
@@ -136,6 +136,8 @@ class Slots:
             return self._moves[item.spec.id].taker
         room = self._room(tables, item)
         for shape in _claims_on(tables, room):
+            if _fits_beside(tables, shape, item, room.node_id, worker_slots):
+                continue
             if not self._can_wait(tables, shape, room.node_id, warm_up_ms, log_ms):
                 return _queue_of(class_of_shape(shape))
 
@@ -187,22 +189,14 @@ class Slots:
         node_id = item.grant.node_id.lower()
         node, moves = tables.nodes.get(node_id), self._moves_on(node_id)
         stopping = [tables.items[work_id] for work_id, move in moves.items() if move.exited_log_ms is None]
-        leased = (tables.items[work_id] for work_id in tables.indexes.leases.get(node_id, ()))
-        engines = [one for one in leased if is_continuous(tables, one) and not one.has_exited]
-
-        def without(items: list[Item]) -> FreeCapacity:
-            spare = FreeCapacity(tables, node_id, b"" if node is None else node.capabilities)
-            for one in items:
-                spare.give_back(one)
-            return spare
-
+        engines = [one for one in _running_on(tables, node_id) if is_continuous(tables, one)]
         reserved = reserved_workers(tables)
         return _Room(
             node_id,
             None if node is None else node.work_types,
-            without(stopping),
-            without([*stopping, item]),
-            without(engines),
+            _spare_without(tables, node_id, stopping),
+            _spare_without(tables, node_id, [*stopping, item]),
+            _spare_without(tables, node_id, engines),
             served={move.taker.key for move in moves.values()},
             reserved=reserved.pop(node_id, None),
             elsewhere={class_of_shape(shape) for shape in reserved.values()},
@@ -290,6 +284,24 @@ def _claims_on(tables: Tables, room: _Room) -> Iterator[ShapeKey]:
             yield shape
 
 
+def _fits_beside(tables: Tables, shape: ShapeKey, engine: Item, node_id: str, slots: int) -> bool:
+    """Return whether a match fits into room that the worker has only for matches, because no engine could use it."""
+    if shape.work_type != MATCH:
+        return False
+    running = _running_on(tables, node_id)
+    matches = [one for one in running if one.spec.new.work_type == MATCH]
+    spare = _spare_without(tables, node_id, matches)
+    return slots > len(running) - len(matches) and spare.fits(shape) and not spare.fits(engine.spec.shape)
+
+
+def _spare_without(tables: Tables, node_id: str, items: list[Item]) -> FreeCapacity:
+    node = tables.nodes.get(node_id)
+    spare = FreeCapacity(tables, node_id, b"" if node is None else node.capabilities)
+    for item in items:
+        spare.give_back(item)
+    return spare
+
+
 def _queue_of(key: ClassKey) -> Taker:
     return Taker(key, label=f"{key.work_type} of {key.variant}" if key.variant else f"{key.work_type} items")
 
@@ -300,8 +312,13 @@ def _name_of(tables: Tables, item: Item) -> _Name:
 
 
 def _running(tables: Tables) -> Iterator[Item]:
-    for work_ids in tables.indexes.leases.values():
-        yield from (item for work_id in work_ids if not (item := tables.items[work_id]).has_exited)
+    for node_id in tables.indexes.leases:
+        yield from _running_on(tables, node_id)
+
+
+def _running_on(tables: Tables, node_id: str) -> list[Item]:
+    leased = (tables.items[work_id] for work_id in tables.indexes.leases.get(node_id, ()))
+    return [item for item in leased if not item.has_exited]
 
 
 def _waiting(tables: Tables) -> Iterator[_Competitor]:

@@ -13,7 +13,7 @@ from tests.scheduling.leader import Leader
 from tests.state.support import code, new_item
 
 REPORT_MS, WARM_UP_MS = 60_000, 240_000
-ENGINE = engines.Engine(games=20, is_due=True, has_room=True, switches_models=True, warm_up_ms=WARM_UP_MS)
+ENGINE = engines.Engine(20, is_due=True, has_room=True, switches_models=True, warm_up_ms=WARM_UP_MS, worker_slots=1)
 OFFER = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": [], "training": []}})
 
 
@@ -57,9 +57,9 @@ class Fleet(Leader):
             self.held.update(self.holders())
             self.done(ops.Tick(), report_ms)
 
-    def ask(self, lease):
+    def ask(self, lease, slots=1):
         item = self.tables.items[lease[0]]
-        verdict = engines.decide(self.tables, self.slots, item, ENGINE, self.log_ms)
+        verdict = engines.decide(self.tables, self.slots, item, ENGINE._replace(worker_slots=slots), self.log_ms)
         if verdict.taker is not None:
             self.slots.note_move(item, verdict.taker)
         return verdict.action
@@ -126,6 +126,24 @@ def test_a_training_that_needs_a_whole_worker_stops_no_engine_of_another_at_any_
             assert [fleet.ask(lease) for lease in others] == ["next", "next"]
             fleet.done(ops.Tick(), 2000)
     assert fleet.tables.items[claimed[0]].spec.new.work_type == "training"
+
+
+@pytest.mark.parametrize(
+    ("cpus", "slots", "action"),
+    [(3, 3, "next"), (3, 1, "stop"), (2, 3, "stop"), (4, 2, "stop")],
+    ids=["beside", "no slot", "no room", "room for an engine"],
+)
+def test_matches_wait_for_room_beside_an_engine_if_no_engine_could_use_it(cpus, slots, action):
+    fleet = Fleet(0)
+    fleet.join("w0", capabilities=msgpack.packb({"cpus": cpus}))
+    fleet.add_run("a", requirements=msgpack.packb({"cpus": 2}))
+    engine = fleet.claim_on("w0")
+    for _ in range(2):
+        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p", requirements=msgpack.packb({"cpus": 1}))))
+    if cpus > 2 and slots > 1:
+        assert fleet.claim_on("w0") is not None
+    fleet.done(ops.Tick(), 2 * WARM_UP_MS)
+    assert fleet.ask(engine, slots) == action
 
 
 def test_a_user_s_item_gets_one_slot_at_once():

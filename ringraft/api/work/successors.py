@@ -29,6 +29,7 @@ BODY: Final = Object(
         "has_room": Field(Boolean(), "Whether the worker can take another item.", required=True),
         "switches_models": Field(Boolean(), "Whether the program takes new models while it runs.", required=True),
         "warm_up_s": Field(Number(0, WARM_UP_S_MAX), "The time from its start to its first games.", required=True),
+        "slots": Field(Integer(1), "The worker's slots; 1 if left out."),
     }
 )
 VERB: Final = Verb("successor", Role.WORKER, True, False, Checker(BODY))
@@ -64,9 +65,8 @@ def _decide(call: Call) -> tuple[Item, engines.Verdict]:
         return item, engines.Verdict("next")  # A repeated request gets its first answer, by its idempotency key.
     if item.state is not RUNNING or not is_continuous(tables, item):
         raise Problem("wrong_state", f"{body['work_id']} is no RUNNING item of continuous self-play")
-    engine = engines.Engine(
-        body["games"], body["is_due"], body["has_room"], body["switches_models"], round(1000 * body["warm_up_s"])
-    )
+    warm_up_ms, slots = round(1000 * body["warm_up_s"]), body.get("slots") or 1
+    engine = engines.Engine(body["games"], body["is_due"], body["has_room"], body["switches_models"], warm_up_ms, slots)
     return item, engines.decide(tables, replica.slots, item, engine, replica.log_now_ms())
 
 

@@ -22,6 +22,8 @@ RETRY_S: Final = 1.0
 class Slot(Protocol):
     """The worker's slots, as an attempt with an engine sees them."""
 
+    count: int
+
     @property
     def has_room_for_successor(self) -> bool: ...
 
@@ -36,7 +38,8 @@ class Succession:
 
     async def ask(self, question: Question) -> Answer:
         """Return the cluster's answer. After a refusal the item goes on, because its renewals deal with its lease."""
-        body = self._lease | question._asdict() | {"has_room": self._slot.has_room_for_successor}
+        of_worker = {"has_room": self._slot.has_room_for_successor, "slots": self._slot.count}
+        body = self._lease | question._asdict() | of_worker
         key, is_unknown = secrets.token_hex(16), False
         self._asked_s = asyncio.get_running_loop().time()
         while True:
