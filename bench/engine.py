@@ -12,7 +12,7 @@ loop with default settings runs it as continuous self-play, or with --items as o
 card. Trainings run on a further worker, as they do under an engine's own scripts.
 
 Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
-10 minutes at a speed of 600. A machine's life begins when its worker is ready.
+10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the stand-in.
 
 The engine alone has the same lives of machines, writes its files as often, and plays no matches. It keeps every file
 that is complete when its machine vanishes, and all finished games after SIGTERM. The stand-in's times follow from its
@@ -48,6 +48,7 @@ from rich.console import Console
 from bench import stand_in
 from bench.cluster import plan_nodes, run_command
 from chaos.live.processes import NodeProcess
+from chaos.live.starters import ForkServer
 from chaos.machine import machine_line
 from ringraft.client import Client
 
@@ -145,19 +146,22 @@ async def run_machines(
     first: NodeProcess, spares: Iterator[NodeProcess], case: Case, end_s: float, rng: random.Random
 ) -> list[Life]:
     """Replace a machine at the end of each life. The last one is left running."""
-    worker, lives = first, list[Life]()
+    worker, lives, start_s = first, list[Life](), 0.0
     while True:
-        begun_s, life_s = time.monotonic(), case.life_s / case.speed
+        begun_s, life_s = time.monotonic() - start_s / case.speed, case.life_s / case.speed
         life_s = rng.expovariate(1 / life_s) if case.vanishes else life_s
-        await asyncio.sleep(max(0.0, min(life_s, end_s - begun_s)))
+        await asyncio.sleep(max(0.0, min(begun_s + life_s, end_s) - time.monotonic()))
         is_last = begun_s + life_s >= end_s
         lives.append(Life(time.monotonic() - begun_s, case.vanishes and not is_last))
         if is_last:
             return lives
         worker.signal(signal.SIGKILL if case.vanishes else signal.SIGTERM)
-        worker = next(spares)
+        worker, asked_s = next(spares), time.monotonic()
         await worker.start()
         await worker.ready()
+        start_s = time.monotonic() - asked_s
+        if time.monotonic() >= end_s:
+            return lives
 
 
 async def count_games(client: Client, names: Sequence[str]) -> dict[str, int]:
@@ -185,10 +189,12 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
         worker.arguments += ("--set", 'worker.work_types=["selfplay","evaluation"]')
         worker.arguments += ("--set", f"worker.slots={case.slots}")
     first, spares = players[: case.workers], players[case.workers :]
+    forks = ForkServer()  # New interpreters would leave the cards without a machine for hours of the engine's clock.
     for worker in spares:
+        worker.starter = forks
         del cluster.nodes[worker.node_id]
     names = [f"engine{number}" for number in range(case.games)]
-    async with cluster.running(), Client(cluster.urls, token=token, timeout_s=30) as client:
+    async with forks, cluster.running(), Client(cluster.urls, token=token, timeout_s=30) as client:
         cluster.nodes |= {worker.node_id: worker for worker in spares}
         await client.post("/work/types/selfplay/pause")
         for name in names:
@@ -215,7 +221,7 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
         "shares_of_runs": [count / max(1, sum(games.values())) for count in games.values()],
         "card_days": card_days,
         "lives": len(lives),
-        "restarts_per_card_day": None if options.items else (figures["starts"] - len(lives)) / card_days,
+        "restarts_per_card_day": None if options.items else max(0, figures["starts"] - len(lives)) / card_days,
         "load": load,
     }
 
