@@ -1,13 +1,23 @@
-"""Matches that fit beside an engine of continuous self-play run there, on a real worker."""
+"""When a real worker stops an engine of continuous self-play, and what that costs."""
 
 import json
+import signal
 
 import pytest
 
-from tests.integration.test_continuous import go  # noqa: F401
-from tests.waiting import eventually
+from tests.integration.test_continuous import NEVER_TRAINS, go  # noqa: F401
+from tests.waiting import eventually, leave_time
 
 pytestmark = pytest.mark.timeout(600)
+
+SLOW_TO_STOP = """
+note("slow")
+while not signals:
+    time.sleep(0.05)
+note("signalled")
+while not journal.with_name("may_exit").exists():
+    time.sleep(0.05)
+"""
 
 
 def test_matches_take_turns_on_the_rest_of_a_card_and_the_engine_plays_on(go):  # noqa: F811
@@ -21,3 +31,22 @@ def test_matches_take_turns_on_the_rest_of_a_card_and_the_engine_plays_on(go):  
 
     assert len(go.events("start")) == 1 and not go.events("end")
     assert len(go.items("COMPLETED", "evaluation")) >= 7
+
+
+def test_the_last_files_count_if_the_next_item_arrives_while_the_worker_stops(go):  # noqa: F811
+    go.add_engine(grace_s=300)
+    worker = go.player("w1")
+    go.loop("go", *NEVER_TRAINS)
+    go.await_reports(1)
+    go.nodes["n1"].signal(signal.SIGSTOP)
+    leave_time(2, for_="the worker to ask for its next item")
+    go.order(SLOW_TO_STOP)
+    eventually(lambda: go.events("slow"))
+    worker.signal(signal.SIGTERM)
+    go.nodes["n1"].signal(signal.SIGCONT)
+    eventually(lambda: go.events("signalled"))
+    leave_time(2, for_="the answer to arrive")
+    (go.directory / "may_exit").touch()
+
+    assert worker.wait() == 0
+    assert go.events("end") and go.games() == 2 * len(go.events("file"))

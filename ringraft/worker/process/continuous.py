@@ -218,7 +218,9 @@ class ContinuousProgram(Program):
             is_due = engine.is_full or (engine.has_data and is_over)
             if is_due and due_since_s == math.inf:
                 due_since_s = ask_at_s = now_s
-            if self._asking is not None and self._asking.done():
+            # A stopping worker releases the successor, so this item must wait for the engine's last files.
+            is_leaving = self._is_signalled and engine.exit_code is None
+            if self._asking is not None and self._asking.done() and not is_leaving:
                 answer, self._asking = self._asking.result(), None
                 if answer.successor is not None:
                     engine.suspend(False)
