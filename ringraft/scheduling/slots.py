@@ -4,7 +4,8 @@ An engine never frees its slot by itself, and a stop loses its games in flight. 
 that items end, cannot divide these slots. Two rules do:
 
 - A loop's training or match takes one engine's slot. Further matches wait for that slot for as long as a stop would
-  cost, and only then take another. Matches never take the slot of an engine beside which they fit.
+  cost, and only then take another. Rating games take no other: once they fall behind, the next gate does. Matches
+  never take the slot of an engine beside which they fit.
 - All other work *competes* by its weights, which give each competitor a fair number of slots. Its *need* is the slots
   that it lacks, plus its debt: what it has lacked over time, in *turns*. A free slot goes to the greatest need. An
   engine gives its slot up when another need exceeds its own by ``MOVE_AT``. So a whole slot too many moves at once,
@@ -26,6 +27,7 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringraft.state.commands import Claim
+from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.claim import spare_of
 from ringraft.state.queue.scheduling.policy import (
     WEIGHT_DEFAULT,
@@ -135,7 +137,9 @@ class Slots:
         if item.spec.id in self._moves:
             return self._moves[item.spec.id].taker
         room = self._room(tables, item)
-        for shape in _claims_on(tables, room):
+        if (shape := room.reserved) is not None and not room.after_moves.fits(shape) and room.without_all.fits(shape):
+            return _queue_of(class_of_shape(shape))
+        for shape in _urgent_for(tables, room):
             if _fits_beside(tables, shape, item, room.node_id, worker_slots):
                 continue
             if not self._can_wait(tables, shape, room.node_id, warm_up_ms, log_ms):
@@ -224,11 +228,9 @@ class Slots:
             return True
         if shape.work_type != MATCH or not any(class_of_shape(one.spec.shape) == key for one in _running(tables)):
             return False
-        first = tables.indexes.shapes[shape].ready.top() if shape in tables.indexes.shapes else None
-        if first is None:
-            return False
         wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        return wall_ms - tables.items[first[1]].spec.created_wall_ms < warm_up_ms
+        awaited = (item for item in _ready(tables, shape) if not _is_optional(item))
+        return all(wall_ms - item.spec.created_wall_ms < warm_up_ms for item in awaited)
 
     def _compete(self, tables: Tables, log_ms: int, claimer: str | None = None) -> dict[_Name, _Competitor]:
         """Return the competitors with their slots as they will be after the moves, and bring the debts up to date.
@@ -271,10 +273,8 @@ class Slots:
         return {name: one.fair - one.held + debts[name] for name, one in competitors.items()}
 
 
-def _claims_on(tables: Tables, room: _Room) -> Iterator[ShapeKey]:
-    """Yield the work that goes before an engine whatever the shares are, and for which that is in the way."""
-    if room.reserved is not None and not room.after_moves.fits(room.reserved) and room.without_all.fits(room.reserved):
-        yield room.reserved
+def _urgent_for(tables: Tables, room: _Room) -> Iterator[ShapeKey]:
+    """Yield the urgent work that could start on the engine's worker after a stop."""
     for shape in campaign_workers.urgent_shapes(tables, room.work_types, room.node_id):
         key = class_of_shape(shape)
         if key in room.served and room.after_moves.fits(shape):
@@ -300,6 +300,16 @@ def _spare_without(tables: Tables, node_id: str, items: list[Item]) -> FreeCapac
     for item in items:
         spare.give_back(item)
     return spare
+
+
+def _is_optional(match: Item) -> bool:
+    origin = match.spec.new.origin
+    return origin is not None and origin.purpose in OPTIONAL_MATCHES
+
+
+def _ready(tables: Tables, shape: ShapeKey) -> Iterator[Item]:
+    queued = tables.indexes.shapes.get(shape)
+    return (tables.items[work_id] for _, work_id in islice(queued.ready if queued else (), QUEUE_LOOKED_AT_MAX))
 
 
 def _queue_of(key: ClassKey) -> Taker:
@@ -336,9 +346,7 @@ def _waiting(tables: Tables) -> Iterator[_Competitor]:
     for key, of_class in offered_classes(tables, None):
         counts = {shape.key: len(shape.ready) * max(1, shape.key.gang_size) for shape in of_class.shapes.values()}
         if plays_continuously(tables, key.work_type, key.variant):
-            for shape in of_class.shapes.values():
-                ready = (tables.items[work_id] for _, work_id in islice(shape.ready, QUEUE_LOOKED_AT_MAX))
-                counts[shape.key] = sum(not is_report(tables, item) for item in ready)
+            counts = {shape: sum(not is_report(tables, item) for item in _ready(tables, shape)) for shape in counts}
         if key not in urgent and (shapes := [shape for shape, count in counts.items() if count]):
             yield _Competitor(_queue_of(key), WEIGHT_DEFAULT, None, sum(counts.values()), shapes)
 

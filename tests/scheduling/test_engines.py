@@ -8,6 +8,7 @@ import pytest
 from ringraft.scheduling import engines
 from ringraft.scheduling.slots import Slots
 from ringraft.state import commands as ops
+from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import declaration
 from tests.scheduling.leader import Leader
 from tests.state.support import code, new_item
@@ -104,6 +105,16 @@ def test_matches_take_one_slot_and_another_only_after_a_warm_up():
     assert fleet.holders() == {"a": 3, "evaluation": 1}
     fleet.run(3)
     assert fleet.holders() == {"a": 2, "evaluation": 2}
+
+
+def test_rating_games_keep_to_one_slot_until_a_gate_waits_behind_them():
+    fleet = Fleet(4)
+    fleet.add_run("a")
+    fleet.run(1)
+    for purpose, slots in [(Purpose.RATING, 1), (Purpose.MILESTONE, 1), (Purpose.GATE, 3)]:
+        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p", origin=Origin("", 1, purpose))))
+        fleet.run(7)
+        assert fleet.holders()["evaluation"] == slots
 
 
 @pytest.mark.parametrize("steps", ["aAbcBc", "abABc", "abAcBc", "aAcbBc", "abBcAc"])
