@@ -9,6 +9,7 @@ import contextlib
 import os
 import shutil
 import signal
+import stat
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -24,10 +25,16 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 IMAGE_PATHS: Final = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys", sys.base_prefix, sys.prefix, str(ROOT))
 IMAGE_FILES: Final = ("/etc/alternatives", "/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/passwd", "/etc/group")
 TOOLS: Final = "/opt/tools"
+READ_ANY_FILE: Final = ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
 
 
 def missing() -> str:
     return "" if shutil.which("bwrap") else "bwrap is missing (Debian: bubblewrap)"
+
+
+def _is_image_public() -> bool:
+    """Any user can read a real image, but not a checkout that was made in a private directory or under umask 077."""
+    return all(os.stat(path).st_mode & stat.S_IROTH for path in (ROOT, __file__, sys.prefix, sys.base_prefix))
 
 
 class Container:
@@ -60,6 +67,7 @@ class Container:
         sandbox += ["--dir", TOOLS, "--ro-bind", str(program("kubectl")), f"{TOOLS}/kubectl"]
         sandbox += ["--remount-ro", "/"] if is_read_only else []
         as_user = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--pdeathsig=keep"]
+        as_user += [] if _is_image_public() else READ_ANY_FILE
         search_path = f"{Path(sys.executable).parent}:{TOOLS}:/usr/bin:/bin:/usr/sbin"
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
