@@ -18,6 +18,8 @@ The ``answer`` of its state would mislead there, but programs may rely on it.
 
 ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
+PURPOSE_NAMES: Final = {"play": "self-play", "train": "training", "final": "final match", "test": "match"}
+"""The manual's words for the purposes of a loop's items, where they differ."""
 
 
 def format_dollars(dollars: float) -> str:
@@ -52,6 +54,13 @@ def activity_of(report: Mapping[str, Any]) -> str:
     if report.get("games_from"):
         return "waiting for games"
     return "training" if report.get("trainer_plays") else "self-play"
+
+
+def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
+    """Word a row of a loop's ``failures``, as in ``3 of the last 4 milestone items``."""
+    failed, ended = (row["recent_failed"], row["recent_ended"]) if is_recent else (row["failed"], row["ended"])
+    items = f"{PURPOSE_NAMES.get(row['purpose'], row['purpose'])} item{'' if ended == 1 else 's'}"
+    return f"{failed:,} of {'the last ' if is_recent else ''}{ended:,} {items}"
 
 
 def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str:

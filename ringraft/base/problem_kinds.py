@@ -181,6 +181,11 @@ class Kind(StrEnum):
         Area.TRAINING,
         "A stage [never opened](../game-yaml.md#inputs-that-are-never-opened) its model or its games.",
     )
+    ITEMS_FAILING = (
+        "items_failing",
+        Area.TRAINING,
+        "Some of a loop's recent items have [failed for good](../training.md#failures).",
+    )
     ITEMS_LOST = (
         "items_lost",
         Area.TRAINING,

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from ringraft.base.outcomes import failures_text
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
-from ringraft.problems.problem import ERROR, WARNING, Notice, Problem, Severity
+from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, Severity
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LeagueMember, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import default_size, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
+from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.health import GamesUse, health_of
 from ringraft.training.history.league import proven_fault
 from ringraft.training.history.loops import run_or_id
@@ -103,7 +105,8 @@ def trainings(tables: Tables) -> list[Training]:
 def of_training(tables: Tables) -> Iterator[Problem]:
     """The problems that the state shows."""
     checks = (
-        _input_ignored, _diverged, _bad_file, _games_excluded, _games_repeat, _games_wasted, _games_worn_out,
+        _input_ignored, _diverged, _bad_file, _items_failing, _games_excluded, _games_repeat, _games_wasted,
+        _games_worn_out,
     )  # fmt: skip
     return filter(None, (check(one) for one in trainings(tables) for check in checks))
 
@@ -137,6 +140,23 @@ def _bad_file(training: Training) -> Problem | None:
     fix += f"{training.game} --file {found.sha256.hex()}"
     since_ms, key = found.since_wall_ms, found.sha256.hex()
     return training.problem(Kind.TRAINING_FAILS_ON_FILE, ERROR, "cannot train", cause, fix, since_ms, key)
+
+
+def _items_failing(training: Training) -> Problem | None:
+    """A loop that has failed is a problem by itself, and names its item."""
+    if training.loop is None or training.loop.state == FAILED:
+        return None
+    rows = [row for row in failures_view(training.tables, training.loop) if row["recent_failed"]]
+    if not rows:
+        return None
+    worst = rows[0]
+    cause = f"{', '.join(failures_text(row, is_recent=True) for row in rows)}: {worst['error']}"
+    fix = f"find the cause with ringraft work reproduce {worst['work_id']}"
+    if not worst["is_lasting"]:
+        return replace(training.problem(Kind.ITEMS_FAILING, INFO, "has failed items", cause, fix), notice=None)
+    if any(row["is_lasting"] and row["stage"] != "train" for row in rows):
+        fix = f"the games that survive are a biased sample, so {fix}"
+    return training.problem(Kind.ITEMS_FAILING, WARNING, "has failed items", cause, fix, None, training.loop.loop_id)
 
 
 def _games_excluded(training: Training) -> Problem | None:

@@ -569,7 +569,24 @@ class LeagueRow(TypedDict):
     """The newest failed item with its error, if the member is left out because it fails where others work."""
 
 
+class LoopFailures(TypedDict):
+    """The items of one purpose that failed for good."""
+
+    stage: str
+    purpose: str
+    failed: int
+    ended: int
+    recent_failed: int
+    recent_ended: int
+    """The newest items with the present code and settings."""
+    is_lasting: bool
+    work_id: str
+    """The newest that failed."""
+    error: str
+
+
 class Loop(Plan, LoopReport, LoopUsage):
+    failures: NotRequired[list[LoopFailures]]
     unfinished_runs: NotRequired[list[str]]
     """In the status of a loop that has ended: the other runs of its game that have an unfinished loop."""
     abandoned: NotRequired[list[GenerationRange]]

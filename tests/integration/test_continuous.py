@@ -135,6 +135,7 @@ def test_a_fault_shows_as_an_error_and_the_games_before_it_are_kept(go, code, er
     go.order(code)
     [failed] = eventually(lambda: go.items("FAILED"))
     assert error in failed["error"]
+    assert error in json.loads(go.cli("loop", "status", loop, "--json").stdout)["failures"][0]["error"]
     eventually(lambda: len(go.events("start")) == 2)
     go.await_reports(1)
     go.cli("loop", "pause", loop)

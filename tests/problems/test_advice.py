@@ -34,11 +34,11 @@ from ringraft.state.training.totals import Totals
 from ringraft.training.history import workers
 from tests import forking
 from tests.api.fake_node import SECRET
-from tests.api.training import test_isolation, test_league, test_rollback
+from tests.api.training import test_controller, test_isolation, test_league, test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
-from tests.problems import test_gpu_load, test_matches, test_stalls
+from tests.problems import test_failing_items, test_gpu_load, test_matches, test_stalls
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -361,6 +361,14 @@ async def stalled_loops(run):
     yield listed(run, "loop_stalled")
 
 
+@example("items_failing")
+async def failing_items(run):
+    await test_controller.start(run, "endless")
+    for times in (1, 2):
+        await test_failing_items.fail(run, "play", times)
+        yield listed(run, "items_failing")
+
+
 @example("items_lost")
 async def lost_items(run):
     loop = (await run.start("endless"))["id"]
@@ -407,9 +415,11 @@ async def test_the_command_of_each_problem_works_as_printed(run, kinds, tmp_path
             command = command_of(problem)
             if (command, run.tables.index) != last:
                 last = command, run.tables.index
-                done = await asyncio.to_thread(
-                    forking.run, *shlex.split(command), cwd=tmp_path, environment=environment
-                )
+                words = shlex.split(command)
+                if is_reproduction := command.startswith("ringraft work reproduce"):
+                    words += ["--yes", "--to", str(tmp_path / "again")]
+                done = await asyncio.to_thread(forking.run, *words, cwd=tmp_path, environment=environment)
                 has_reported = command.startswith(REPORTS) and done.returncode == 1 and done.stdout
+                has_reported = has_reported or (is_reproduction and "failed: " in done.stdout)
                 assert done.returncode == 0 or has_reported, f"{problem.kind}: {command}: {done.stderr}"
     assert seen == set(kinds)

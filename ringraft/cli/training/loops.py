@@ -14,12 +14,14 @@ from ringraft.base.outcomes import (
     activity_of,
     cost_text,
     even_note,
+    failures_text,
     lead_text,
     outcome_of,
     record_text,
     use_text,
     verdict_text,
 )
+from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
@@ -66,9 +68,9 @@ CHANGES_SHOWN = 5
 STARTING_MODEL = "the loop's starting model"
 REWORDED = frozenset({
     "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
-    "endless", "files", "first_generation", "generation", "is_held_back", "match_share", "name", "next", "num_players",
-    "rated_models", "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs", "unpriced_share",
-    "verdict",
+    "endless", "failures", "files", "first_generation", "generation", "is_held_back", "match_share", "name", "next",
+    "num_players", "rated_models", "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs",
+    "unpriced_share", "verdict",
 })  # fmt: skip
 """The fields of a status that people get in other words, or only with ``--json``."""
 
@@ -147,6 +149,7 @@ def _shown(report: Report) -> Report:
         "id": report.get("id"),
         "state": report["state"],
         "why": report.get("why"),
+        "failed": "\n".join(_failure_lines(report)),
         "run": _run_of(report),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
@@ -175,6 +178,19 @@ def _shown(report: Report) -> Report:
     }
     others = {key: value for key, value in report.items() if key not in shown and key not in REWORDED}
     return shown | {key: short_agent(value) if isinstance(value, str) else value for key, value in others.items()}
+
+
+def _failure_lines(report: Report) -> list[str]:
+    """Count the items that failed for good. A problem, if there is one, names the item to reproduce."""
+    rows = report.get("failures", ())
+    if not rows:
+        return []
+    counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
+    if not rows[0]["recent_failed"]:
+        counts += ", but none lately"
+    is_named = any(problem["kind"] == Kind.ITEMS_FAILING for problem in report.get("problems", ()))
+    work_id = report.get("failed_item") or rows[0]["work_id"]
+    return [counts] if is_named else [counts, f"ringraft work reproduce {work_id}"]
 
 
 def _best_text(model: str | None, rated: Report) -> str | None:
@@ -313,6 +329,8 @@ def _summary(report: Report) -> list[str]:
             lines.append(f"Its workers' traffic: {traffic}.")
     if trouble := report.get("warning") or (report["state"] == "done" and report.get("first_error")):
         lines.append(f"Warning: {trouble}")
+    if report["state"] != "failed" and (failures := _failure_lines(report)):
+        lines.append(f"Failed: {'; see '.join(failures)}")
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:

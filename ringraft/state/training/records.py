@@ -209,6 +209,22 @@ class Failures:
 
 
 @record
+class FailedItems:
+    """How many of a loop's items with one purpose have failed for good. ``failed_items.py`` has the rules."""
+
+    purpose: Purpose
+    ended: int = 0
+    failed: int = 0
+    work_id: str = ""
+    error: str = ""
+    """Both are of the newest failure."""
+    recent: bytes = b""
+    """A byte for each of the newest items, which is 1 if it failed."""
+    recipe: bytes = b""
+    """A checksum of the code and the settings that those had."""
+
+
+@record
 class BackOff:
     """A loop's waits because its items could not start. It lasts until such an item starts."""
 
@@ -509,6 +525,7 @@ class UsageRecord(Stored):
     traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
     attempts_ms: Annotated[tuple[tuple[int, ...], ...], Since(12)] = ()
     """For the same stages, the times of the last attempts that completed. Negative for one that lost its machine."""
+    failed_items: Annotated[tuple[FailedItems, ...], Since(12)] = ()
 
 
 class RunEnd(StrEnum):

@@ -24,6 +24,7 @@ from ringraft.state.training.campaigns import is_held_back
 from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
+from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.generations import deleted_fork_point
 from ringraft.state.training.health import use_view
 from ringraft.state.training.lag import window_within
@@ -147,6 +148,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "forked_from": settings.forked_from and (deleted_fork_point(tables, record.key) or settings.forked_from),
         "threshold": settings.threshold,
         "games": usage.games,
+        "failures": failures_view(tables, record),
         "unfinished_runs": [],
         "abandoned": abandoned_view(tables, record.key),
         "league": None if league is None else league_view(tables, record, league),

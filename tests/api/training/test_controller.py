@@ -11,7 +11,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done
 from ringraft.training.controller import failures, kept_states
 from ringraft.training.controller.run import decide
-from tests.api.finishing import control
+from tests.api.finishing import control, purpose_of
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, SIZES, TOY
 from tests.wording import Naming
@@ -74,7 +74,7 @@ async def work(run, is_reached, fault=None, purpose=None, times=ALWAYS):
         item = await run.claim()
         if item is None:
             pass_time(run, 60_000)
-        elif fault and times and purpose in (None, item["origin"]["purpose"]):
+        elif fault and times and purpose in (None, purpose_of(item)):
             times -= 1
             await fault(run, item)
             pass_time(run, 5000)

@@ -23,7 +23,7 @@ from ringraft.state.model import (
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item
-from ringraft.state.training import generations, loops
+from ringraft.state.training import failed_items, generations, loops
 from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.continuous import CONTINUOUS_SINCE
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
@@ -69,6 +69,7 @@ class LoopFollower(LoopChanges):
             if old is not None and old.is_leased and (not new.is_leased or new.holders()[0] not in old.holders()):
                 loop.count_time(old)
                 loop.count_attempt(old, new)
+                loop.count_failure(old, new)
             if old is not None and not old.is_leased and new.is_leased:
                 loop.take_back_time(old, new)
             if new.end is None and (old is None or old.end is not None):
@@ -107,6 +108,10 @@ class LoopFollower(LoopChanges):
         if leased.spec.new.work_type in STAGES and (is_lost or after.state is COMPLETED):
             time_ms = max(1, self._at.log_ms - grant.started_log_ms)
             self._set_attempts(leased, (*self._attempts_ms(leased), -time_ms if is_lost else time_ms))
+
+    def count_failure(self, leased: Item, after: Item) -> None:
+        counts = failed_items.with_attempt(self._tables, self.record, self._usage.failed_items, leased, after)
+        self._usage = replace(self._usage, failed_items=counts)
 
     def _attempts_ms(self, item: Item) -> tuple[int, ...]:
         return dict(zip(STAGES, self._usage.attempts_ms, strict=False)).get(item.spec.new.work_type, ())

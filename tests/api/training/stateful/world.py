@@ -28,7 +28,7 @@ PATIENCE_ROUNDS = 60
 IDLE_S = 3600
 """This much more time passes in a round in which no worker has anything to do."""
 ADVICE_MAX = 5
-NO_REASON_TO_STAND = ("games_wasted", "games_worn_out", "lineage_mixed", "lineage_restarted")
+NO_REASON_TO_STAND = ("items_failing", "games_wasted", "games_worn_out", "lineage_mixed", "lineage_restarted")
 """Problems of loops that advance all the same. Their advice would hide a standstill."""
 OF_THE_TEST = ("files_unchecked",)
 """The played workers store no files, and nothing checks them."""
