@@ -13,6 +13,7 @@ card. Trainings run on a further worker, as they do under an engine's own script
 
 Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
 10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the stand-in.
+With --slower, those delays count for less, and the run takes longer.
 
 The engine alone has the same lives of machines, writes its files as often, and plays no matches. It keeps every file
 that is complete when its machine vanishes, and all finished games after SIGTERM. The stand-in's times follow from its
@@ -71,6 +72,9 @@ class Case:
     """On the engine's clock."""
     vanishes: bool = False
     """Whether a life ends without a warning, after an exponentially distributed time."""
+
+    def slower(self, factor: float) -> Case:
+        return replace(self, speed=self.speed / factor, report_s=self.report_s * factor)
 
 
 CASES = {
@@ -246,17 +250,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("case", choices=CASES)
     parser.add_argument("--seconds", type=float, default=200, help="how long the loops run")
-    parser.add_argument("--speed", type=float, help="how many times as fast the stand-in runs; default: the case's")
+    parser.add_argument("--slower", type=float, default=1, help="play the same games in so many times the seconds")
     parser.add_argument("--items", action="store_true", help="play ordinary items, and not continuously")
     parser.add_argument("--seed", type=int, default=0, help="for the lives of machines")
     parser.add_argument("--journal", help="keep what each program did and when in this file, as lines of JSON")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    case = replace(CASES[options.case], speed=options.speed or CASES[options.case].speed)
-    if not 10 <= options.seconds <= HOUR_S or not 1 <= case.speed <= 1000:
-        parser.error("--seconds must be from 10 to 3600, and --speed from 1 to 1000")
+    if not 10 <= options.seconds <= HOUR_S or not 1 <= options.slower <= CASES[options.case].speed:
+        parser.error(f"--seconds must be from 10 to 3600, and --slower from 1 to {CASES[options.case].speed:g}")
+    case = CASES[options.case].slower(options.slower)
+    options.seconds *= options.slower
     if 2 * case.workers * options.seconds * case.speed / case.life_s > SPARE_WORKERS:
-        parser.error(f"these lives may need more than {SPARE_WORKERS} machines; lower --seconds or --speed")
+        parser.error(f"these lives may need more than {SPARE_WORKERS} machines; lower --seconds")
     with Console(stderr=True).status("sleeping"), tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
         figures = asyncio.run(measure(Path(directory), case, options))
         if options.journal:
