@@ -49,7 +49,6 @@ from rich.console import Console
 from bench import stand_in
 from bench.cluster import plan_nodes, run_command
 from chaos.live.processes import NodeProcess
-from chaos.live.starters import ForkServer
 from chaos.machine import machine_line
 from ringraft.client import Client
 
@@ -193,12 +192,10 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
         worker.arguments += ("--set", 'worker.work_types=["selfplay","evaluation"]')
         worker.arguments += ("--set", f"worker.slots={case.slots}")
     first, spares = players[: case.workers], players[case.workers :]
-    forks = ForkServer()  # New interpreters would leave the cards without a machine for hours of the engine's clock.
     for worker in spares:
-        worker.starter = forks
         del cluster.nodes[worker.node_id]
     names = [f"engine{number}" for number in range(case.games)]
-    async with forks, cluster.running(), Client(cluster.urls, token=token, timeout_s=30) as client:
+    async with cluster.running(), Client(cluster.urls, token=token, timeout_s=30) as client:
         cluster.nodes |= {worker.node_id: worker for worker in spares}
         await client.post("/work/types/selfplay/pause")
         for name in names:
