@@ -170,4 +170,5 @@ def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], varia
         parallel_games=declared.parallel_games,
         item_games=declared.item_games,
         round_games=declared.round_games,
+        is_continuous=declared.is_continuous,
     )

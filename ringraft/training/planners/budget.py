@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from ringraft.state.model import AVOIDED_NODES_MAX, Purpose
+from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
 from ringraft.training.planners.standing import Standing
 
 MATCH_SHARE: Final = 0.5
@@ -30,10 +31,7 @@ ROUND_ITEMS_MAX: Final = 32
 """Long rounds split a match into at most so many items, so that all matches of a step fit into it."""
 ITEM_ROTATIONS_MIN: Final = 2
 """An item that was made smaller plays each seat this often at least, so that it can notice repeated games."""
-ITEMS_PER_GROUP: Final = 2
-"""Each worker is kept from so many items. ``ratings.outliers`` needs two to know how much honest results vary."""
 VERDICT_PURPOSES: Final = (Purpose.MILESTONE, Purpose.FINAL, Purpose.TEST)
-"""No step checks these matches for a faulty worker, as it does for a gate. So several workers must play each."""
 
 
 class Part(NamedTuple):
@@ -60,12 +58,18 @@ def least_milestone(round_games: int, final_size: int) -> int:
 
 def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: Standing, turn: int) -> list[Part]:
     """Split a match into items of at most ``item_size``. ``turn`` varies the workers that are kept apart."""
-    items = 1
+    items, groups = 1, _worker_groups(standing.match_workers, turn)
+    avoided: list[list[str]] = []
     if standing.parallel_games.get("match", 1) == 1:
         items = min(ROUND_ITEMS_MAX, len(games) * standing.round_games // item_size)
         if purpose is Purpose.GATE and standing.slots >= SPREAD_SLOTS_MIN:
             items = max(items, standing.slots // SLOTS_PER_GATE_ITEM)
-    avoided = ITEMS_PER_GROUP * _worker_groups(standing.match_workers, turn) if purpose in VERDICT_PURPOSES else []
+    elif games.start == 0 and not standing.is_continuous:
+        # One item would hold the whole match. A second worker is not worth stopping a continuous engine.
+        avoided = groups
+    if purpose in VERDICT_PURPOSES:
+        # ``ratings.outliers`` needs two items on each side to know how much honest results vary.
+        avoided = 2 * groups
     items = max(min(items, SPREAD_ITEMS_MAX), len(avoided))
     if items > math.ceil(len(games) / item_size):
         rotations = max(ITEM_ROTATIONS_MIN, math.ceil(len(games) / (items * seats)))
@@ -81,6 +85,7 @@ def _worker_groups(workers: Sequence[str], turn: int) -> list[list[str]]:
     if len(workers) < 2:
         return []
     groups = max(2, math.ceil(len(workers) / AVOIDED_NODES_MAX))
-    first = turn % len(workers)
+    # All matches of a step are added by one command, which honours only so many different groups.
+    first = turn % max(1, AVOIDED_SHAPES_MAX // groups) % len(workers)
     rotated = [*workers[first:], *workers[:first]]
     return [sorted(rotated[group::groups]) for group in range(groups)]

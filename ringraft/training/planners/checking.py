@@ -1,7 +1,7 @@
 """Keeps the games of a gate by worker, and says which more it needs before it may decide.
 
-The games of a worker that is set aside or doubted (``ratings.agreement``) do not count, and as many are played on other
-workers. If two workers disagree, or one alone reports a rout, another worker plays an item too.
+The games of a worker that is set aside, doubted (``ratings.agreement``) or alone in losing them all do not count, and
+as many are played on other workers. If two workers disagree, or one alone reports a rout, another worker plays too.
 
 The games of an item that failed or was cancelled are void, like those that its program reports as such.
 """
@@ -9,7 +9,7 @@ The games of an item that failed or was cancelled are void, like those that its 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -30,6 +30,8 @@ CHECKS_MAX: Final = 2
 """One for a worker that played alone, and one more if the second worker disagrees."""
 ROUT_GAMES, ROUT_SHARE = 20, 0.15
 """A rout has at least this many games, of which one side scores at most this share."""
+ALL_LOST_CHANCE: Final = 0.005
+"""An even model loses all of 8 games this rarely, or of 19 with four players."""
 UNEVEN_GAMES_MIN: Final = 10
 """Smaller items are compared only if they give each seat as often. Otherwise their scores differ by the seats."""
 
@@ -126,10 +128,24 @@ class Ledger:
         compare = not self._judge.gate.is_open and (size >= UNEVEN_GAMES_MIN or not size % self._judge.game.players)
         matches = {}
         for opponent, total in self.totals.items():
-            match = checked(total, self._shares[opponent], self._standing.set_aside, compare=compare)
+            set_aside = {**self._standing.set_aside, **dict.fromkeys(self._lone_losers(opponent) if compare else (), 0)}
+            match = checked(total, self._shares[opponent], set_aside, compare=compare)
             unreplaced = max(0, match.games_set_aside - self.extra_games)
             matches[opponent] = match._replace(tally=match.tally + Tally(void=unreplaced))
         return matches
+
+    def _lone_losers(self, opponent: str) -> Iterator[str]:
+        """Yield the workers that lost every game of a gate in which the candidate holds its own on the others.
+
+        A gate of a fixed size has too few games for ``ratings.agreement`` to doubt them, above all with four players.
+        """
+        players = self._judge.game.players
+        for name, (own, _) in self._shares[opponent].items() if isinstance(self._judge.gate.test, MinScore) else ():
+            others = self.totals[opponent] - own
+            is_unlikely = own.losses == own.games and (1 - 1 / players) ** own.distinct <= ALL_LOST_CHANCE
+            # If the others won every game, the fault is as likely theirs.
+            if is_unlikely and others.wins < others.games and others.score_among(players) >= 1 / players:
+                yield name
 
     def avoided(self, found: Iterable[Checked]) -> list[str]:
         """Return the workers that should get no more of these games. With older voters, none can be avoided."""

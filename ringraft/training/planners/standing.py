@@ -78,7 +78,8 @@ class Standing:
     item_games: Mapping[str, int] = field(default_factory=dict)
     """Both are by stage, as in the game's ``Declaration``."""
     round_games: int = 1
-    """As in the ``Declaration`` too."""
+    is_continuous: bool = False
+    """Both are as in the ``Declaration`` too."""
     games: RunGames = field(default_factory=RunGames)
     milestones: Schedule | None = None
     """None before the first best model, and while a voter is older than 0.7."""

@@ -58,8 +58,15 @@ def test_a_faulty_worker_neither_blocks_nor_forces_a_promotion(config, order, tr
 
 
 @pytest.mark.parametrize("config", [ENDLESS_GATE, LOOP], ids=["endless", "loop"])
+@pytest.mark.parametrize(("game", "score"), [({}, 0.7), ({"board_type": "maedn4", "num_players": 4}, 0.35)])
+def test_a_worker_that_loses_its_whole_half_of_a_gate_does_not_decide_it(config, game, score):
+    queue = run(config | game, Workers("w1 w2", w1=score, w2=0))
+    assert queue.best == MODEL and "20 games of w2 do not count" in queue.last()["warning"]
+
+
+@pytest.mark.parametrize("config", [ENDLESS_GATE, LOOP], ids=["endless", "loop"])
 def test_two_workers_that_disagree_are_named_and_the_gate_ends(config):
-    workers = Workers("w1 w2", w1=0.7, w2=0)
+    workers = Workers("w1 w2", w1=0.7, w2=0.05)
     assert "w1 and w2 disagree" in run(config, workers).last()["warning"] and len(workers.played) == 2
 
 
