@@ -15,7 +15,7 @@ from ringraft.games.loop_settings import changed
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
 from ringraft.state.legacy import ids
-from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Origin, Purpose
+from ringraft.state.model import ATTEMPTS_DEFAULT, OPTIONAL_MATCHES, NewItem, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import Failures, Item, ItemSpec, LoopRecord
@@ -119,7 +119,15 @@ def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step
         new = replace(new, window=loops.with_new_games(tables, loop, new.window))
     if loop is not None and purpose is Purpose.TRAIN and loop.avoided:
         new = replace(new, avoided_nodes=(loop.avoided,))
+    if loop is not None and purpose is Purpose.GATE and not _has_waiting_matches(tables, loop):
+        new = replace(new, priority=new.priority + 1)
     return new
+
+
+def _has_waiting_matches(tables: Tables, loop: LoopRecord) -> bool:
+    """A gate holds up its loop, so it overtakes other loops' matches. If it overtook its own, they could pile up."""
+    items = loops.live_items(tables, loop.loop_id)
+    return any(item.is_ready and loops.purpose_of(item) in OPTIONAL_MATCHES for item in items)
 
 
 def _new_item(parent: Item, fields: Mapping[str, Any]) -> NewItem:

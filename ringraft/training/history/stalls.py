@@ -11,7 +11,7 @@ from itertools import islice, pairwise, takewhile
 from typing import Final, NamedTuple
 
 from ringraft.state.model import Purpose
-from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, is_for_leader
+from ringraft.state.records import ACTIVE, GenerationRecord, Item, LoopRecord, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, milestones
 from ringraft.state.training.campaigns import counted_games, cycle_of, idle_because
@@ -71,12 +71,32 @@ def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
 
 
 def why_waits_for_training(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | None:
-    """Return the ``why`` of a running loop that has stalled, or is sure to."""
+    """Return the ``why`` of a running loop that has stalled, is sure to, or has long waited for its turn."""
     if (stall := stall_of(tables, loop, wall_ms)) is not None:
         return f"{stall.why}; {stall.fix}"
     if loop.state == ACTIVE and _has_lost_source(tables, loop):
         return "; ".join(_awaited(tables, loop))
+    return _why_matches_wait(tables, loop, wall_ms) if loop.state == ACTIVE else None
+
+
+def _why_matches_wait(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | None:
+    """The loops of a variant share one queue of matches, in which a milestone may take hours."""
+    awaited = _matches_of(tables, loop)
+    if loop.is_endless:
+        awaited = [item for item in awaited if purpose_of(item) is Purpose.GATE]
+    if not awaited or any(item.is_leased for item in awaited) or wall_ms - awaited[0].spec.created_wall_ms < IDLE_MS:
+        return None
+    for _, other in sorted(tables.loops.items()):
+        matches = _matches_of(tables, other) if other.class_key == loop.class_key else ()
+        if matches and matches[0].spec.seq < awaited[0].spec.seq:
+            what = "gate waits" if purpose_of(awaited[0]) is Purpose.GATE else "matches wait"
+            return f"its {what} behind older matches of {other.key}; {MAKE_ROOM}"
     return None
+
+
+def _matches_of(tables: Tables, loop: LoopRecord) -> list[Item]:
+    items = live_items(tables, loop.loop_id)
+    return [item for item in items if item.spec.new.work_type == "evaluation" and (item.is_ready or item.is_leased)]
 
 
 # -- whether it has stalled ----------------------------------------------------------------------------------------
