@@ -36,6 +36,8 @@ from ringraft.games import manifest
 from ringraft.responses.ratings import Interval, RunSummary
 
 GAME = Path(__file__).parents[1] / "examples" / "discs"
+SIZES = ("num_games=240", "window_games=960", "judge_games=240", "final_games=480", "rating_share=0.4")
+"""More matches and less self-play than the example has, because the ratings are what is checked."""
 ANCHOR, ANCHOR_ELO = "random", 400
 Z_95 = 1.96
 GENERATION_S_MAX = 600
@@ -146,7 +148,7 @@ async def measure(directory: Path, options: argparse.Namespace) -> list[Comparis
     async with cluster.running(), Client(cluster.urls, token=token, timeout_s=120) as client:
         target = ("--addr", ",".join(cluster.urls), "--token-file", str(secret))
         await run_command("game", "add", str(GAME), *target)
-        settings = (f"generations={options.generations}", f"seed={options.seed}")
+        settings = (f"generations={options.generations}", f"seed={options.seed}", *SIZES)
         await run_command("loop", "start", options.game, "--all-variants", *settings, *target)
         async with asyncio.timeout(GENERATION_S_MAX * options.generations):
             runs = await train(cluster, client, options.generations)

@@ -15,12 +15,11 @@ params:
 
 # An item plays all its games in one batch. 120 games give each seat the same number, for 2, 3 and 4 players.
 loop:
-  num_games: 240
+  num_games: 600
   games_per_item: 120
-  window_games: 960
-  judge_games: 240
-  final_games: 480
-  rating_share: 0.4
+  window_games: 2400
+  judge_games: 120
+  final_games: 240
 
 selfplay:
   command: sh python.sh selfplay.py --shape {params.shape} --size {params.size} --players {num_players} --seed {seed}

@@ -154,7 +154,8 @@ class LoopSettings:
     num_games: int = setting(
         Field(
             Integer(1, GENERATION_GAMES_MAX),
-            "Self-play games per generation. Default: {default}, or eight items if self-play has `parallel_games`.",
+            "Self-play games per generation. Default: {default}, eight items if self-play has `parallel_games`, "
+            "or more if matches have long rounds.",
         ),
         default=200,
         traits=LEARNING,

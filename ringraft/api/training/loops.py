@@ -38,7 +38,6 @@ from ringraft.base.outcomes import unfinished_text
 from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
 from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
-from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.problems import short_lives
 from ringraft.responses.parts import Json
@@ -63,7 +62,7 @@ from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
-from ringraft.training.controller.sizes import SIZES, default_origins, match_warnings, size_warnings
+from ringraft.training.controller.sizes import SIZES, default_origins, default_sizes, match_warnings, size_warnings
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
@@ -135,7 +134,7 @@ class Loops(plans.Plans):
             body = continuation.with_kept(tables, key, body)
         else:
             body = with_defaults(game.loop_defaults, body)
-            body |= default_generation(game, body)
+            body |= default_sizes(game, body)
         return _with_league(tables, body["board_type"], key, body, call.body)
 
     def _needs_leader(self, body: Body) -> bool:

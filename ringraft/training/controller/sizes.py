@@ -1,12 +1,13 @@
-"""Warns of a loop's sizes that do not fit the large items of ``parallel_games``, or that let matches cost too much."""
+"""Fits a loop's sizes to the large items of ``parallel_games`` and to the share of matches, or warns of them."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.games.item_sizes import ITEMS_PER_GENERATION
+from ringraft.games.item_sizes import ITEMS_PER_GENERATION, default_generation
 from ringraft.games.loop_settings import GENERATION_GAMES_MAX, LoopSettings
 from ringraft.state.training.declaration import Declaration, as_played
 from ringraft.training.planners import budget, milestones
@@ -15,6 +16,9 @@ from ringraft.training.planners.judging import CONTROL_EVERY, CONTROL_GAMES
 SMALL_ITEM_SHARE: Final = 0.5
 """Items below this share of a full one lose enough time for a warning."""
 SIZES: Final = ("games_per_item", "num_games", "lead_games", "window", "window_games")
+LIMITS: Final = ("lead_games", "window_games")
+"""A generation must fit into these."""
+ROUND_NUMBERS: Final = [digit * 10**power for power in range(2, 7) for digit in range(1, 10)]
 ENDLESS_GENERATIONS: Final = 30
 """An endless loop's matches are estimated for so many generations. Their share falls afterwards."""
 TRIAL_GAMES: Final = 400
@@ -38,29 +42,65 @@ def size_warnings(
         yield f"{name} is {settings.value_of(name)}{origin}, {fault}"
 
 
+def default_sizes(game: Declaration, request: Mapping[str, Any]) -> dict[str, int]:
+    """Return the ``num_games`` that a new loop's request lacks; empty if the usual default fits.
+
+    A gate of fewer rounds could tell nothing. So long rounds keep to their share by more self-play.
+    """
+    game, sizes = as_played(game), default_generation(game, request)
+    if "num_games" in request or game.round_games == 1 or game.trainer_plays:
+        return sizes
+    settings = LoopSettings.of({**request, **sizes})
+    if not any(match_warnings(settings, game)) or (games := _fitting_generation(settings, game)) is None:
+        return sizes
+    games = min(games, *(settings.value_of(limit) or games for limit in LIMITS))
+    return {"num_games": games} if games > settings.num_games else sizes
+
+
 def match_warnings(settings: LoopSettings, game: Declaration) -> Iterator[str]:
     """Say what a loop's matches will cost, unless they keep to their share."""
-    game = as_played(game)
-    generations = ENDLESS_GENERATIONS if settings.endless else settings.generations
-    games, selfplay_games = estimate_match_games(settings, game, generations), generations * settings.num_games
-    share = games / (games + selfplay_games)
+    game, generations = as_played(game), _generations(settings)
+    games, share = estimate_match_games(settings, game), _match_share(settings, game)
     if share <= budget.MATCH_SHARE or games <= TRIAL_GAMES * generations:
         return
     played = "that num_games stands for" if game.trainer_plays else "of self-play"
-    # Without self-play, a larger num_games only adds rating games.
-    more = "set num_games to the games that a training plays" if game.trainer_plays else "raise num_games"
     cause, lower = "", ["judge_games", "rating_share", *(() if settings.endless else ("final_games",))]
     if game.round_games > 1:
         cause, lower = f", because a round has {game.round_games:,} games", [*lower, "match.deals_per_round"]
+    fix = f"lower {', '.join(lower[:-1])} and {lower[-1]}"
+    if game.trainer_plays:  # Without self-play, a larger num_games only adds rating games.
+        fix = f"set num_games to the games that a training plays, or {fix}"
+    elif (fitting := _fitting_generation(settings, game)) is not None:
+        names = ["num_games", *(limit for limit in LIMITS if 0 < (settings.value_of(limit) or 0) < fitting)]
+        fix = f"give {' '.join(f'{name}={fitting}' for name in names)}, or {fix}"
     yield (
-        f"in {generations:,} generations, matches will play about {games:,} games for the {selfplay_games:,} {played}, "
-        f"which is {share:.0%} of all{cause}; to keep them to {budget.MATCH_SHARE:.0%}, "
-        f"{more}, or lower {', '.join(lower[:-1])} or {lower[-1]}"
+        f"in {generations:,} generations, matches will play about {games:,} games for the "
+        f"{generations * settings.num_games:,} {played}, which is {share:.0%} of all{cause}; "
+        f"to keep them to {budget.MATCH_SHARE:.0%}, {fix}"
     )
 
 
-def estimate_match_games(settings: LoopSettings, game: Declaration, generations: int) -> int:
+def _generations(settings: LoopSettings) -> int:
+    return ENDLESS_GENERATIONS if settings.endless else settings.generations
+
+
+def _match_share(settings: LoopSettings, game: Declaration) -> float:
+    games = estimate_match_games(settings, game)
+    return games / (games + _generations(settings) * settings.num_games)
+
+
+def _fitting_generation(settings: LoopSettings, game: Declaration) -> int | None:
+    """Return the next round ``num_games`` with which the matches keep to their share; None if there is none."""
+    larger = (games for games in ROUND_NUMBERS if settings.num_games < games <= GENERATION_GAMES_MAX)
+    fitting = (
+        games for games in larger if _match_share(replace(settings, num_games=games), game) <= budget.MATCH_SHARE
+    )
+    return next(fitting, None)
+
+
+def estimate_match_games(settings: LoopSettings, game: Declaration) -> int:
     """Return the games that the matches of a new run really play, if all its models pass their gates."""
+    generations = _generations(settings)
     has_gate = game.gate if settings.gate is None else settings.gate
     gate_size = settings.judge_games if has_gate else settings.num_players or 2
     size = budget.generation_size(settings.num_games, gate_size, game.round_games)
@@ -82,7 +122,7 @@ def estimate_match_games(settings: LoopSettings, game: Declaration, generations:
 def default_origins(settings: LoopSettings, defaults: Mapping[str, Any], request: Mapping[str, Any]) -> dict[str, str]:
     """Return where each size that a new loop's request lacks came from. ``defaults`` are those of its game."""
     origins = {name: "from loop in game.yaml" if name in defaults else "the default" for name in SIZES}
-    for limit in ("lead_games", "window_games"):
+    for limit in LIMITS:
         if settings.value_of(limit) != settings.num_games:
             continue
         if "num_games" not in request and "num_games" not in defaults:

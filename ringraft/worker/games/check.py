@@ -275,7 +275,7 @@ def _process_warnings(game: Manifest) -> Iterator[str]:
     if "train" in game.stages and processes > settings.num_games:
         yield (
             f"match.command has {{agents}}, so a gate of {settings.judge_games:,} rounds starts it {processes:,} times "
-            f"for a generation of {settings.num_games:,} games, and matches will take most of a loop's time; "
+            "and matches will take most of a loop's time; "
             f"let it play {{num_games}} games in one run, or give it warm: true, and see {points.HOW_TO}"
         )
 

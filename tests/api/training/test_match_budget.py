@@ -3,13 +3,19 @@
 import random
 import re
 from collections import Counter, defaultdict
+from pathlib import Path
 
 import pytest
 
+from ringraft.games import manifest
+from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.state.commands import Tick
 from ringraft.state.model import AVOIDED_NODES_MAX, Command, Purpose
+from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
 from ringraft.state.training.declaration import Declaration, as_played
-from ringraft.training.history.stalls import stall_of
+from ringraft.training.controller.sizes import match_warnings
+from ringraft.training.history.loops import settings_of
+from ringraft.training.history.stalls import stall_of, why_waits_for_training
 from ringraft.training.history.workers import suspects
 from ringraft.training.planners import budget
 from ringraft.training.planners.standing import Standing
@@ -85,10 +91,58 @@ async def test_a_loop_says_what_long_rounds_will_cost_and_orders_no_more(run):
 
 
 @both_kinds
-async def test_long_rounds_within_the_share_get_no_warning(run, kind):
-    await run.add(selfplay=selfplay(), **FOR_POINTS)
+async def test_the_way_out_of_a_warning_works(run, kind):
+    await run.add(**FOR_POINTS)
     await run.join("w1")
-    assert (await run.post("/loop/start", **TOY, **kind, num_games=100_000))["warnings"] == []
+    limits = {"lead_games": 4000} if kind is ENDLESS else {"window_games": 4000}
+    started = await run.post("/loop/start", **TOY, **kind, **limits, num_games=2000)
+    [warning] = started["warnings"]
+    advised = {name: int(games) for name, games in re.findall(r"(\w+)=(\d+)", warning)}
+    assert advised.keys() == {"num_games", *limits}
+    assert (await run.post("/loop/set", id=started["id"], **advised))["warnings"] == []
+
+
+@both_kinds
+@pytest.mark.parametrize("stages", [{}, {"selfplay": selfplay()}], ids=["small items", "full items"])
+async def test_the_default_generation_keeps_long_rounds_to_their_share(run, kind, stages):
+    await run.add(**FOR_POINTS, **stages)
+    await run.join("w1")
+    started = await run.post("/loop/start", **TOY, **kind)
+    assert started["warnings"] == []
+    assert 40 * ROUND_GAMES < settings_of(run.tables.loops[started["id"]]).num_games < 4 * 40 * ROUND_GAMES + 10_000
+
+
+@pytest.mark.parametrize(
+    "path", sorted(Path(__file__).parents[3].glob("examples/*/game.yaml")), ids=lambda path: path.parent.name
+)
+@pytest.mark.parametrize("asked", [{}, ENDLESS, {"generations": 6}], ids=["default", "endless", "6 generations"])
+def test_no_example_exceeds_the_share(path, asked):
+    game = manifest.declaration_of(manifest.parse(path.read_bytes()))
+    assert not list(match_warnings(LoopSettings.of(with_defaults(game.loop_defaults, asked)), game))
+
+
+async def test_a_gate_overtakes_the_matches_of_other_loops(run):
+    await run.add()
+    await run.post("/loop/start", **TOY, name="a", generations=2, num_games=20)
+    await run.until(lambda item: purpose_of(item) == "final")
+    loop = (await run.post("/loop/start", **TOY, **ENDLESS, name="b", num_games=20))["id"]
+    for work_type in ("selfplay", "training"):
+        await run.finish(await run.take("w1", work_type))
+    origin = (await run.take("w1", "evaluation"))["origin"]
+    assert (origin["loop"], origin["purpose"]) == (loop, "gate")
+
+
+async def test_a_gate_stays_behind_its_own_milestone_and_says_so_after_an_hour(run):
+    await run.add()
+    await run.join("w1")
+    loop = (await run.post("/loop/start", **TOY, **ENDLESS, num_games=20))["id"]
+    await run.finish(await run.until(lambda item: purpose_of(item) == "milestone"))
+    for work_type in ("selfplay", "training"):
+        await run.finish(await run.take("w1", work_type))
+    assert purpose_of(await run.take("w1", "evaluation")) == "milestone"
+    record, now_ms = run.tables.loops[loop], run.api.node.clock.wall_ms()
+    assert why_waits_for_training(run.tables, record, now_ms + 600_000) is None
+    assert why_waits_for_training(run.tables, record, now_ms + 3_600_000) == Naming("gate waits behind", KEY, "worker")
 
 
 async def test_the_status_has_the_share_of_the_time_that_went_to_matches(run):
@@ -142,6 +196,8 @@ def test_each_worker_is_kept_from_a_part_of_a_milestone(workers):
     assert [game for part in parts for game in part.games] == list(range(800))
     assert {name for part in parts for name in part.avoided} == set(names)
     assert max(len(part.avoided) for part in parts) <= min(AVOIDED_NODES_MAX, workers - 1)
+    pairings = (budget.split(range(800), Purpose.MILESTONE, 3072, 2, standing, turn) for turn in range(12))
+    assert len({tuple(part.avoided) for parts in pairings for part in parts}) <= AVOIDED_SHAPES_MAX
 
 
 @pytest.mark.parametrize("workers", [2, 3, 8, 50])
