@@ -5,6 +5,7 @@ may refuse it. If it does not, the action notes in the ledger what the manual sa
 """
 
 import math
+import re
 from dataclasses import replace
 from itertools import count
 
@@ -21,6 +22,8 @@ ACTIONS = {}
 INDEX = st.integers(0, 3)
 WORKER = st.sampled_from(WORKERS)
 NAME = st.sampled_from(["", "a", "b"])
+VERB = st.sampled_from(["pause", "resume", "cancel"])
+SEED_ENDING = re.compile(r"(^|-)seed\d+$")
 SETTINGS = choices.start_settings()
 LOOPS_MAX = 4
 """Each further loop needs its share of the slots, and so lengthens every wait."""
@@ -86,6 +89,13 @@ class User:
     async def start(self, name, variant, settings):
         await self._start(self._variant(variant), name, settings)
 
+    @action(name=NAME, settings=SETTINGS, verb=VERB)
+    async def start_seeds(self, name, settings, verb):
+        """Start the runs that ``--seeds 2`` would, and steer them as a group."""
+        for seed in ("seed1", "seed2"):
+            await self._start(self._variant(0), f"{name}-{seed}" if name else seed, settings)
+        await self._control_selected(name, verb, "--all-seeds")
+
     @action(run=INDEX, settings=SETTINGS, keeps_settings=st.booleans())
     async def start_again(self, run, settings, keeps_settings):
         run = self._run(run)
@@ -125,7 +135,7 @@ class User:
         loop_id = started["id"]
         status = await self._cluster.get(f"/loop/status?id={loop_id}")
         loop = self._ledger.loops[loop_id] = Loop(loop_id, self._ledger.run(status["config"]))
-        loop.warnings = started["warnings"]
+        loop.request, loop.warnings = body, started["warnings"]
         await self._note_settings(loop)
         return loop
 
@@ -163,7 +173,7 @@ class User:
         loop.settings.append((self._cluster.now_s, status["settings"] | {"endless": status["endless"]}))
         self._ledger.set_source(loop.run, self._ledger.runs[status["games_from"]] if status["games_from"] else None)
 
-    @action(loop=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]))
+    @action(loop=INDEX, verb=VERB)
     async def control(self, loop, verb):
         await self.control_loop(self._loop(loop), verb)
 
@@ -171,21 +181,29 @@ class User:
         await self._cluster.post(f"/loop/{verb}", {"id": loop.id})
         loop.is_paused, loop.is_cancelled = verb == "pause", verb == "cancel"
 
-    @action(run=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]), takes_all_runs=st.booleans())
-    async def control_several(self, run, verb, takes_all_runs):
+    @action(run=INDEX, verb=VERB, selector=st.sampled_from(["--all-variants", "--all-seeds", "--all-runs"]))
+    async def control_several(self, run, verb, selector):
+        await self._control_selected(fields_of(self._run(run).key)[1], verb, selector)
+
+    async def _control_selected(self, name, verb, selector):
         """The command takes each unfinished loop of its runs, and no other. It resumes only what a user has paused."""
-        name = fields_of(self._run(run).key)[1]
-        words = ("toy", "--all-runs") if takes_all_runs else (f"toy:{name}" if name else "toy", "--all-variants")
+        name = {"--all-variants": name, "--all-seeds": SEED_ENDING.sub("", name), "--all-runs": ""}[selector]
+        words = [f"toy:{name}" if name else "toy", selector]
+        if selector == "--all-seeds":
+            words.append("--all-variants")
         loops = [loop for loop in self._ledger.loops.values() if not loop.is_cancelled]
         before = [(await self.status_of(loop))["state"] for loop in loops]
         _, errors = await self._cluster.run_command("loop", verb, *words)
         for loop, state in zip(loops, before, strict=True):
-            is_taken = state in ("running", "paused") and (takes_all_runs or fields_of(loop.run.key)[1] == name)
+            own = fields_of(loop.run.key)[1]
+            is_seed = SEED_ENDING.subn("", own) == (name, 1)
+            is_selected = {"--all-variants": own == name, "--all-seeds": is_seed, "--all-runs": True}[selector]
+            is_taken = is_selected and state in ("pending", "running", "paused")
             status = await self.status_of(loop)
             if not is_taken or (verb == "resume" and not loop.is_paused):
                 allowed = {state, "cancelled"} if (verb, state) == ("cancel", "failed") else {state}
             elif verb == "resume":
-                allowed = {"running", "paused"} if "budget" in status["settings"] else {"running"}
+                allowed = {"pending", "running", *(["paused"] if "budget" in status["settings"] else [])}
             else:
                 allowed = {"paused" if verb == "pause" else "cancelled"}
             detail = f"loop {verb} {' '.join(words)}: {loop.id} was {state}, and is {status['state']}: {errors}"
@@ -237,7 +255,7 @@ class User:
         for loop in loops if stops_it else ():
             if (await self.status_of(loop))["state"] in ("running", "paused"):
                 await self.control_loop(loop, "cancel")
-        await self._cluster.post("/training/delete", {"runs": [run.key]})
+        await self._cluster.delete_run(run.key)
         for loop in loops:
             loop.is_cancelled = True
         self._ledger.delete(run)
@@ -322,7 +340,7 @@ class User:
         await self._cluster.post("/campaigns", body)
         self.campaigns[campaign] = run, fields["work_type"]
 
-    @action(campaign=INDEX, verb=st.sampled_from(["pause", "resume", "cancel"]))
+    @action(campaign=INDEX, verb=VERB)
     async def control_campaign(self, campaign, verb):
         await self._cluster.post(f"/campaigns/{pick(self.campaigns, campaign)}/{verb}")
 

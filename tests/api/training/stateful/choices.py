@@ -204,6 +204,7 @@ HEALTHY_GAMES = st.fixed_dictionaries(
         "parallel_games": st.sampled_from([256, None]),
         "has_state": st.booleans(),
         "has_gate": mostly(True, False),
+        "prefers_continuous": st.booleans(),
     }
 )
 HEALTHY_SETTINGS = st.sampled_from([{"generations": 8}, {"endless": True}])

@@ -11,7 +11,7 @@ from ringraft.duties.controller import Controller
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.upkeep_of_work import UpkeepOfWork
 from ringraft.state import invariants
-from ringraft.state.commands import NodeStatus, Tick
+from ringraft.state.commands import AdvanceDeletion, NodeStatus, Tick
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 from tests import forking
@@ -112,9 +112,13 @@ class Cluster:
         done = await asyncio.to_thread(forking.run, "ringraft", *words, cwd=folder, environment=environment)
         return done.returncode, done.stderr
 
-    @property
-    def tables(self):
-        return self._node.replica.machine.tables
+    async def delete_run(self, key):
+        """On a busy machine the request runs out of time. A client then repeats it, or the leader's duty goes on."""
+        while (await self.post("/training/delete", {"runs": [key]}))["status"] == "counting":
+            pass
+        tables = self._node.replica.machine.tables
+        while numbers := [number for number, deletion in tables.deletions.items() if not deletion.is_done]:
+            self._node.cluster.append(Command(AdvanceDeletion(numbers[0])))
 
     def check_state(self):
         invariants.check(self._node.replica.machine)

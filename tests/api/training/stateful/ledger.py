@@ -49,8 +49,9 @@ class Loop:
     """Each of its settings so far, after the time from which they held."""
     trainings: int = 0
     """Those that gave a model."""
+    request: dict = field(default_factory=dict)
     warnings: list = field(default_factory=list)
-    """Those of its start."""
+    """Both are those of its start."""
     games: Counter = field(default_factory=Counter)
     """The games that its completed items have really played, by purpose."""
     milestones: dict = field(default_factory=dict)

@@ -15,7 +15,7 @@ from tests.api.training.stateful.world import CHECKS, new_world
 STORIES = 9
 """Of each seed. After ten, Hypothesis mostly varies the stories that it has, and those find the same."""
 STEPS = 10
-WEIGHTS = {"break_program": 3, "add_version": 3, "set": 3, "fork": 2, "check_others_advance": 2}
+WEIGHTS = {"break_program": 3, "add_version": 3, "set": 3, "fork": 2, "control_several": 2, "check_others_advance": 2}
 """These have many variations. Any other action has the weight 1."""
 ROUNDS = st.sampled_from([1, 0, 2, 4, 7])
 ACTION = st.one_of(
@@ -82,6 +82,9 @@ def draw_healthy_story(seed_number):
     @settings(max_examples=STORIES, phases=[Phase.generate], database=None, derandomize=False)
     @given(HEALTHY_GAMES, HEALTHY_SETTINGS)
     def draw(traits, loop):
+        if traits["prefers_continuous"] or (traits["round_seats"] and not traits["parallel_games"]):
+            # The default would take thousands of small items. The loop's start must say what the matches cost instead.
+            loop = loop | {"num_games": 10 * (traits["parallel_games"] or 20)}
         stories.append(healthy_story(traits, loop))
 
     draw()

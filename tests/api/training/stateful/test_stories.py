@@ -2,6 +2,7 @@
 
 import pytest
 
+from ringraft.api.training import deletion
 from ringraft.api.training.loops import BODY
 from ringraft.games import manifest
 from tests.api.training.stateful import choices
@@ -20,11 +21,26 @@ def test_runs_advance_on_usable_games_and_stop_no_other(seed):
     [
         ({"parallel_games": 256}, {"endless": True}),
         ({"parallel_games": 256, "round_seats": 4, "deals": 50}, {"generations": 8}),
+        ({"parallel_games": 256, "prefers_continuous": True}, {"endless": True, "num_games": 2560}),
     ],
-    ids=["256 games at once", "50 deals"],
+    ids=["256 games at once", "50 deals", "continuous"],
 )
 async def test_a_healthy_loop_of_real_size_gains_within_its_share_and_raises_no_problem(traits, loop):
     await play(healthy_story(traits, loop))
+
+
+async def test_all_seeds_takes_the_seeds_and_not_the_run_of_their_name():
+    settings = {"endless": True, "num_games": 4, "judge_games": 4}
+    start = {"name": "a", "variant": 0, "settings": settings}
+    seeds = {"name": "a", "settings": settings, "verb": "pause"}
+    await play([("add_game", {"traits": {}}, 0), ("start", start, 1), ("start_seeds", seeds, 1)])
+
+
+async def test_a_deletion_on_a_machine_that_is_too_busy_to_count_in_time_is_repeated(monkeypatch):
+    monkeypatch.setattr(deletion, "WAIT_S", 0.001)
+    start = {"name": "", "variant": 0, "settings": {"endless": True, "num_games": 4, "judge_games": 4}}
+    delete = {"run": 0, "stops_it": True, "starts_anew": False, "settings": {}}
+    await play([("add_game", {"traits": {}}, 0), ("start", start, 3), ("delete_run", delete, 0)])
 
 
 def listed_in(reasons):

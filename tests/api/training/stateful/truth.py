@@ -34,5 +34,7 @@ def check_measured(loop, progress):
 def check_cost(loop):
     said = [int(found[1]) / 100 for text in loop.warnings if (found := re.search(r"matches .* (\d+)% of all", text))]
     share = 1 - loop.games["play"] / loop.games.total()
+    is_own_size = "num_games" in loop.request
+    require(is_own_size or not said, "the default sizes draw a warning", loop.warnings)
     limit = max([MATCH_SHARE, *said]) + SHARE_SLACK
     require(share <= limit, "matches exceed their share", f"{share:.0%} with {loop.games} and {loop.warnings}")

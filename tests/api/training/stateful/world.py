@@ -43,9 +43,6 @@ class Wait:
     trainings: int
     rounds: int = 0
     followed: list = field(default_factory=list)
-    matches_ahead: int = 0
-    queued_rounds: int = 0
-    """The rounds in which its matches moved up in the queue. That is no standstill."""
 
 
 class World:
@@ -123,9 +120,7 @@ class World:
         if loop.is_cancelled or loop.trainings >= wait.goal:
             return True
         if loop.trainings > wait.trainings:
-            wait.trainings, wait.rounds, wait.followed, wait.queued_rounds = loop.trainings, 1, [], 0
-        ahead, wait.matches_ahead = wait.matches_ahead, self._matches_ahead_of(loop)
-        wait.queued_rounds += wait.matches_ahead < ahead
+            wait.trainings, wait.rounds, wait.followed = loop.trainings, 1, []
         wait.rounds += 1
         if wait.rounds % LOOK_ROUNDS != 1:
             return False
@@ -138,15 +133,6 @@ class World:
                 return True
             await self._follow_advice(wait, status)
         return False
-
-    def _matches_ahead_of(self, loop):
-        """Return the number of other loops' older matches that this loop's must wait for. They are played by age."""
-        tables = self.cluster.tables
-        ready = (item.spec for item in tables.items.values() if item.is_ready and item.spec.new.origin)
-        variant = tables.loops[loop.id].class_key if loop.id in tables.loops else None
-        matches = [spec for spec in ready if (spec.new.work_type, spec.new.class_key) == ("evaluation", variant)]
-        first_own = min((spec.seq for spec in matches if spec.new.origin.loop == loop.id), default=0)
-        return sum(spec.seq < first_own for spec in matches)
 
     def _is_replaced(self, loop):
         return [other for other in self.ledger.loops.values() if other.run is loop.run][-1] is not loop
@@ -165,7 +151,7 @@ class World:
                     wait.rounds = 1
                     require(len(wait.followed) <= ADVICE_MAX, "the advice does not work", wait.followed)
                     return
-        if wait.rounds > PATIENCE_ROUNDS + wait.queued_rounds:
+        if wait.rounds > PATIENCE_ROUNDS:
             rule = "a loop stands still without advice" if texts else "a loop stands still without a reason"
             raise Violation(rule, f"{loop.id} ({loop.run.key}) is {status['state']} at {status.get('step')}: {texts}")
 
@@ -208,6 +194,4 @@ async def play(story, log=None):
         world.fleet.log = [] if log is None else log
         for step in story:
             await world.take(*step)
-        # A milestone of real size may outlast PATIENCE_ROUNDS, and a healthy story has checked that its loop advances.
-        if not world.counts["check_healthy_loop"]:
-            await world.take("check_all_advance", {}, 0)
+        await world.take("check_all_advance", {}, 0)
