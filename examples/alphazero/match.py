@@ -50,7 +50,7 @@ def play(
     wins, mover, played = [0, 0], 0, set()
     while any(waiting):
         running, waiting[mover] = waiting[mover], []
-        for game, move in zip(running, players[mover]([game[-1] for game in running]), strict=True):
+        for game, move in zip(running, players[mover]([game[-1] for game in running])):
             after = game[-1].play(move)
             if after.outcome() is None:
                 waiting[1 - mover].append((*game, after))

@@ -23,7 +23,7 @@ def play(model: str, count: int, simulations: int, seed: int, out: str) -> dict:
     playing = dict.fromkeys(range(count), Board())
     while playing:
         roots = search(list(playing.values()), evaluate, simulations, noise=rng)
-        for number, root in zip(list(playing), roots, strict=True):
+        for number, root in zip(list(playing), roots):
             game, visits = games[number], root.visit_counts()
             move = rng.choices(range(COLUMNS), visits)[0] if len(game["moves"]) < SAMPLED_MOVES else root.best_move()
             game["moves"].append(move)

@@ -29,7 +29,7 @@ def read_positions(paths: list[str]) -> tuple[Tensor, Tensor, Tensor]:
         with open(path) as file:
             for game in map(json.loads, file):
                 board, outcome = Board(), game["outcome"]
-                for move, searched in zip(game["moves"], game["values"], strict=True):
+                for move, searched in zip(game["moves"], game["values"]):
                     boards.append(board)
                     values.append(OUTCOME_SHARE * outcome + (1 - OUTCOME_SHARE) * searched)
                     board, outcome = board.play(move), -outcome

@@ -28,7 +28,7 @@ def rows(board: Board) -> list[str]:
 def describe(players: Sequence[str], boards: Sequence[Board], values: Sequence[float] = ()) -> dict:
     """``values`` are those of the boards for the player to move."""
     moves = [{"board": rows(board)} for board in boards]
-    for move, board, value in zip(moves, boards, values, strict=False):
+    for move, board, value in zip(moves, boards, values):
         move["value"] = -value if mover(board) else value
     result = ("0-1", "1-0")[mover(boards[-1])] if boards[-1].outcome() else "Draw"
     return {"players": players, "result": result, "moves": moves}

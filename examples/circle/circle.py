@@ -35,7 +35,7 @@ def play(player: str, item: dict) -> list[tuple[int, int]]:
     """Return the player's throw and reward in each game against the item's opponent."""
     rng = random.Random(item["seed"])
     own, other = (rng.choices(range(3), load(side), k=item["num_games"]) for side in (player, item["opponent"]))
-    return [(throw, reward(throw, reply)) for throw, reply in zip(own, other, strict=True)]
+    return [(throw, reward(throw, reply)) for throw, reply in zip(own, other)]
 
 
 def selfplay(item: dict) -> dict:
@@ -53,7 +53,7 @@ def train(item: dict) -> dict:
         weights.append(share * math.exp(item["params"]["step"] * sum(rewards) / max(1, len(rewards))))
     strategy = [(1 - EXPLORATION) * weight / sum(weights) + EXPLORATION / 3 for weight in weights]
     Path(item["out"], "model.json").write_text(json.dumps({"strategy": strategy}))
-    return {"stats": {"exploitability": exploitability(strategy), **dict(zip(THROWS, strategy, strict=True))}}
+    return {"stats": {"exploitability": exploitability(strategy), **dict(zip(THROWS, strategy))}}
 
 
 def match(item: dict) -> dict:

@@ -47,7 +47,7 @@ def count_results(board: Board, games: np.ndarray, seats: np.ndarray) -> dict:
         "draws": int(np.sum(is_first & (winners > 1))),
         "losses": int(np.sum(~is_first)),
         "shared": {size: int(np.sum(is_first & (winners == size))) for size in range(2, board.players + 1)},
-        "distinct": len({(seat, game.tobytes()) for seat, game in zip(seats, games, strict=True)}),
+        "distinct": len({(seat, game.tobytes()) for seat, game in zip(seats, games)}),
     }
 
 

@@ -12,7 +12,7 @@ from board import EMPTY, Board
 def draw(board: Board, position: np.ndarray) -> list[str]:
     stones = "XO" if board.players == 2 else "1234"
     rows: dict[int, str] = {}
-    for (row, column), seat in zip(board.places, position, strict=True):
+    for (row, column), seat in zip(board.places, position):
         rows[row] = rows.get(row, "").ljust(column) + ("." if seat == EMPTY else stones[seat])
     return list(rows.values())
 

@@ -1,5 +1,7 @@
 """Learns 2048 by temporal differences. A board's value is a sum of weights, one for each line and each square."""
 
+from __future__ import annotations
+
 import json
 import sys
 from pathlib import Path

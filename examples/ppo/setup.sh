@@ -5,6 +5,7 @@ if python3 -c 'import pettingzoo, pygame, sb3_contrib' 2>/dev/null; then
     echo "using the packages of $(command -v python3)"
     exit 0
 fi
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 10) and "sb3-contrib needs Python 3.10 or later; put a newer python3 on the PATH")'
 echo "python3 lacks sb3-contrib or PettingZoo; installing them into .venv, which takes a few minutes"
 python3 -m venv .venv
 # The network is too small for a GPU, and the default build for Linux brings gigabytes of CUDA libraries.
