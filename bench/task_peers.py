@@ -16,6 +16,7 @@ import importlib.metadata
 import json
 import logging
 import os
+import select
 import socket
 import struct
 import subprocess
@@ -31,6 +32,7 @@ PROGRAM = "/bin/true"
 WARM_UP_ITEMS = 200
 PAUSE_S = 0.02
 """The pause before each timed run, so that the run starts on an idle system."""
+CHECK_S = 10.0
 CLONE_NEWNET, CLONE_NEWUTS, CLONE_NEWUSER, SIOCSIFFLAGS, IFF_UP = 0x40000000, 0x04000000, 0x10000000, 0x8914, 1
 
 RunItems = Callable[[str, int], object]
@@ -59,8 +61,12 @@ def hyperqueue(slots: int, scratch: str) -> Iterator[tuple[str, RunItems]]:
             job = module.Job(default_workdir=(directory := tempfile.mkdtemp(dir=scratch)))
             os.mkfifo(done := f"{directory}/done")
             job.program([PROGRAM], stdout=done, deps=[job.program([PROGRAM]) for _ in range(count - 1)])
-            client.submit(job)
-            Path(done).read_bytes()
+            with open(os.open(done, os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+                submitted = client.submit(job)
+                # A task that fails cancels the last one, which then never opens the pipe.
+                while not select.select([pipe], [], [], CHECK_S)[0]:
+                    if failed := client.get_failed_tasks(submitted):
+                        raise RuntimeError(f"{len(failed)} tasks failed: {next(iter(failed.values())).error}")
 
         yield importlib.metadata.version("hyperqueue"), run_items
 

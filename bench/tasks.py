@@ -31,6 +31,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -48,6 +49,7 @@ from ringraft.client import Client
 PEERS = ("xargs", "hyperqueue", "dask", "ray")
 BATCH_ITEMS = 1000
 ROUND_S_MAX = 300.0
+HOW_TO_INSTALL = "The peers need the extra bench-tasks, here or in the environment of --peers-python."
 EXECUTORS = {
     "program": {"command": [PROGRAM]},
     "function": {
@@ -186,7 +188,8 @@ async def measure_ringraft(directory: Path, options: argparse.Namespace) -> dict
 
 def measure_xargs(options: argparse.Namespace) -> dict[str, Any]:
     def run_items(kind: str, count: int) -> None:
-        subprocess.run(["xargs", f"-P{options.slots}", "-n1", PROGRAM], input=b"x\n" * count, check=True)
+        command = ["xargs", f"-P{options.slots}", "-n1", PROGRAM]
+        subprocess.run(command, input=b"x\n" * count, check=True, timeout=options.peer_limit_s / options.rounds)
 
     rounds = [task_peers.timed(run_items, "program", options.items) for _ in range(options.rounds)]
     return {"program": {"per_s": [options.items / took_s for took_s in rounds]}}
@@ -195,14 +198,32 @@ def measure_xargs(options: argparse.Namespace) -> dict[str, Any]:
 def measure_peer(peer: str, options: argparse.Namespace) -> dict[str, Any]:
     numbers = map(str, (options.slots, options.items, options.rounds, options.singles))
     command = [options.peers_python, "-P", task_peers.__file__, peer, *numbers]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=4 * ROUND_S_MAX)
-    if done.returncode:
-        raise SystemExit(
-            f"{peer} failed:\n{done.stderr[-2000:]}\n"
-            "Install the extra bench-tasks, name an environment that has it with --peers-python, or use --peer xargs."
-        )
-    found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            output, errors = process.communicate(timeout=options.peer_limit_s)
+        except subprocess.TimeoutExpired:
+            for each in (*psutil.Process(process.pid).children(recursive=True), process):
+                with suppress(psutil.NoSuchProcess):
+                    each.kill()
+            raise
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command, output, errors)
+    found: dict[str, Any] = json.loads(output.splitlines()[-1])
     return found
+
+
+def measure_peers(options: argparse.Namespace, show: Callable[[str], None]) -> tuple[dict[str, Any], list[str]]:
+    """Return the figures of the peers that finished, and why each of the others did not."""
+    found, faults = {}, []
+    for peer in options.peer or PEERS:
+        show(f"measuring {peer}, for at most {options.peer_limit_s:g} s")
+        try:
+            found[peer] = measure_xargs(options) if peer == "xargs" else measure_peer(peer, options)
+        except subprocess.TimeoutExpired:
+            faults.append(f"{peer} did not finish in {options.peer_limit_s:g} s; raise --peer-limit-s or lower --items")
+        except subprocess.CalledProcessError as error:
+            faults.append(f"{peer} failed:\n{(error.stderr or '')[-2000:]}\n{HOW_TO_INSTALL}")
+    return found, faults
 
 
 def medians(found: dict[str, dict[str, Any]]) -> dict[str, dict[str, float]]:
@@ -244,6 +265,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--peer", action="append", choices=PEERS, help="may be repeated; default: all")
     parser.add_argument("--peers-python", default=sys.executable, help="the interpreter that has the peers")
+    parser.add_argument("--peer-limit-s", type=float, default=ROUND_S_MAX, help="the time limit of each peer")
     parser.add_argument("--slots", type=int, default=2)
     parser.add_argument("--items", type=int, default=2000, help="items in each round")
     parser.add_argument("--rounds", type=int, default=3)
@@ -257,14 +279,15 @@ def main() -> None:
     with Console(stderr=True).status("measuring ringraft") as status:
         with tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
             found = {"ringraft": asyncio.run(measure_ringraft(Path(directory), options))}
-        for peer in options.peer or PEERS:
-            status.update(f"measuring {peer}")
-            found[peer] = measure_xargs(options) if peer == "xargs" else measure_peer(peer, options)
+        peers, faults = measure_peers(options, status.update)
+    found |= peers
     if options.json:
         print(json.dumps({"machine": machine_line(), "medians": medians(found), "measured": found}))
     else:
         print(machine_line())
         print_table(found)
+    if faults:
+        raise SystemExit("\n".join(faults))
 
 
 if __name__ == "__main__":
