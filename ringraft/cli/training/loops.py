@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +29,17 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import ago, echo, format_duration, plural, render, wants_csv
+from ringraft.cli.support.output import (
+    ago,
+    echo,
+    format_duration,
+    is_terminal,
+    plural,
+    render,
+    stdout_console,
+    wants_csv,
+    wants_everything,
+)
 from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Cell, Rows
@@ -66,13 +78,13 @@ HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cos
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 CHANGES_SHOWN = 5
 STARTING_MODEL = "the loop's starting model"
-REWORDED = frozenset({
-    "activity", "board_type", "busy_s", "campaigns", "changes", "config", "created_at", "dollars", "ended_at",
-    "endless", "failures", "files", "first_generation", "generation", "is_held_back", "match_share", "name", "next",
-    "num_players", "rated_models", "run_changes", "setups", "threshold", "trainer_plays", "unfinished_runs",
-    "unpriced_share", "verdict",
-})  # fmt: skip
-"""The fields of a status that people get in other words, or only with ``--json``."""
+SCREEN_LINES = 23
+"""A terminal of 24 lines, less the next prompt."""
+TABLE_FRAME_LINES = 3
+"""The empty line above a table, its headings, and the note on hidden columns."""
+GENERATIONS_SHOWN_MIN = 3
+DETAILS = ("items", "use", "run time", "traffic", "settings", "params", "changed", "league")
+"""The fields that a terminal gets only with ``-o wide``."""
 
 
 def _run_of(report: Report) -> str | None:
@@ -103,9 +115,10 @@ def _generations(report: Report, between: str = "/") -> str:
 def _advance(report: Report) -> tuple[int, int | None, str]:
     """Return the generations that are finished and planned, and the activity. A voter of release 0.6 sends none."""
     finished, activity = _finished(report), report.get("activity") or activity_of(report)
-    if activity != "final match":
-        activity = f"generation {report.get('first_generation', 1) + finished}: {activity}"
-    return finished, report.get("generations"), activity
+    if activity == "final match":  # That step also waits for rating games, and may have nothing else.
+        return finished, report.get("generations"), "last matches"
+    generation = report.get("first_generation", 1) + finished
+    return finished, report.get("generations"), f"generation {generation}: {activity}"
 
 
 async def _details(client: Client, report: Report) -> Report:
@@ -144,13 +157,18 @@ def _shown(report: Report) -> Report:
     first = report.get("first_generation", 1)
     since = f", starting with generation {first}" if first > 1 else ""
     changes = report.get("run_changes", ())[-CHANGES_SHOWN:]
-    shown = {
+    return {
         "stronger": report.get("verdict") and verdict_text(report["verdict"]),
         "id": report.get("id"),
         "state": report["state"],
         "why": report.get("why"),
+        "cause": _other_error(report),
+        "warning": report.get("warning"),
         "failed": "\n".join(_failure_lines(report)),
+        "failed item": None if report.get("failures") else report.get("failed_item"),
         "run": _run_of(report),
+        "forked from": report.get("forked_from"),
+        "games from": report.get("games_from"),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "setup": "\n".join(plans.setup_lines(report)),
@@ -158,9 +176,11 @@ def _shown(report: Report) -> Report:
         "best": _best_text(report.get("best"), rated),
         "gate": _gate_text(report),
         "final": final and _final_text(report, final),
+        "gauntlet": report.get("gauntlet"),
         "abandoned": generations_text(report["abandoned"]) if report.get("abandoned") else None,
         "items": ", ".join(f"{count:,} {state.lower()}" for state, count in report.get("items", {}).items()),
         "games": _games_text(report),
+        "files left out": report.get("files_left_out"),
         "use": report.get("use") and use_text(report["use"]),
         "started": ago(report.get("created_at")),
         "ended": ago(report.get("ended_at")),
@@ -176,8 +196,17 @@ def _shown(report: Report) -> Report:
             for entry in report.get("history", ())
         ],
     }
-    others = {key: value for key, value in report.items() if key not in shown and key not in REWORDED}
-    return shown | {key: short_agent(value) if isinstance(value, str) else value for key, value in others.items()}
+
+
+def _on_one_screen(report: Report) -> Report:
+    """Return a status without its details, and with as many of the newest generations as fit."""
+    shown = {name: value for name, value in _shown(report).items() if value and name not in DETAILS}
+    history = shown.pop("history", [])
+    shown["more"] = "-o wide has every generation, the settings and the run time"
+    indent, columns = max(map(len, shown)) + 2, stdout_console().width
+    lines = [line for text in shown.values() for line in str(text).splitlines()]
+    spare = SCREEN_LINES - TABLE_FRAME_LINES - sum(math.ceil((indent + len(line)) / columns) for line in lines)
+    return shown | {"history": history[-max(GENERATIONS_SHOWN_MIN, spare) :]}
 
 
 def _failure_lines(report: Report) -> list[str]:
@@ -186,11 +215,18 @@ def _failure_lines(report: Report) -> list[str]:
     if not rows:
         return []
     counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
-    if not rows[0]["recent_failed"]:
-        counts += ", but none lately"
-    is_named = any(problem["kind"] == Kind.ITEMS_FAILING for problem in report.get("problems", ()))
-    work_id = report.get("failed_item") or rows[0]["work_id"]
-    return [counts] if is_named else [counts, f"ringraft work reproduce {work_id}"]
+    if any(problem["kind"] == Kind.ITEMS_FAILING for problem in report.get("problems", ())):
+        return [counts]
+    if not rows[0]["recent_failed"] and report["state"] not in ENDED:
+        return [f"{counts}, but none lately"]
+    return [counts, f"ringraft work reproduce {report.get('failed_item') or rows[0]['work_id']}"]
+
+
+def _other_error(report: Report) -> str | None:
+    """Return an error that neither ``why`` nor the count of failures stands for."""
+    first_error = None if report.get("failures") else report.get("first_error")
+    errors = (report.get("error"), report.get("failed_error"), first_error)
+    return next((error for error in errors if error and error not in (report.get("why") or "")), None)
 
 
 def _best_text(model: str | None, rated: Report) -> str | None:
@@ -426,7 +462,8 @@ async def status(target: Target, plan_id: str, selection: Selection) -> None:
     if selection.is_several:
         await several_loops.show(target.client, KIND, selection, parse_run(plan_id))
     else:
-        await plans.show_plan(target.client, KIND, plan_id)
+        is_brief = is_terminal() and not wants_everything()
+        await plans.show_plan(target.client, replace(KIND, shown=_on_one_screen) if is_brief else KIND, plan_id)
 
 
 @loop.command(help=plans.cancel_help(KIND))

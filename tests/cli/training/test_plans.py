@@ -1,11 +1,14 @@
 """``ringraft loop start`` against a fake node: its warnings about arguments, and its messages during ``--wait``."""
 
+import math
+
 import pytest
 
 from ringraft.cli.work import warnings
 from ringraft.client import plans
 from ringraft.training.history.loops import is_overtaken
 from tests.cli.fake_node import FakeNode, item
+from tests.cli.kit import on_terminal
 from tests.wording import Naming
 
 START = ("loop", "start", "board_type=mine")
@@ -158,7 +161,7 @@ def test_the_end_has_the_cost_and_few_fields(node, run_at, dollars, unpriced, se
     [
         ({"generation": 1, "generations": 3, "step": "promote"}, "1 of 3", "generation 2: gate"),
         ({"generation": 0, "generations": 3, "step": "play"}, "0 of 3", "generation 1: self-play"),
-        ({"generation": 1, "generations": 1, "first_generation": 2, "step": "end"}, "1 of 1", "final match"),
+        ({"generation": 1, "generations": 1, "first_generation": 2, "step": "end"}, "1 of 1", "last matches"),
         ({"generation": 6, "first_generation": 5, "endless": True, "step": "judge"}, "2", "generation 7: training"),
     ],
 )
@@ -205,6 +208,36 @@ def test_a_status_begins_with_the_verdict_and_has_ratings_in_place_of_a_missing_
     assert lines[0] == "stronger Too early. Why."
     assert {"run time self-play 20 h", "best abababababab, generation 1, Elo 777 ± 50"} <= set(lines)
     assert lines[-2:] == ["GENERATION GAMES MODEL ELO", "1 4 abababababab 777 ± 50"]
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("columns", [80, 100])
+def test_a_healthy_status_fits_one_screen_and_wide_has_the_rest(ungated, run_at, columns):
+    elo = {"value": 60, "low": 10, "high": 110}
+    history = [entry(number, f"{number:064}", "a", True) | {"score": 0.6, "elo": elo} for number in range(1, 81)]
+    member = {"kind": "agent", "agent": "random", "run": None, "share": 0.1, "score": 0.9, "games": 20}
+    ungated.answers["GET", "/loop/status"][1].update(
+        history=history, league=[member] * 10, generation=80, step="judge", threshold=0.55, games=32_000,
+        settings={"window_games": 4000}, created_at="2026-01-01T00:00:00Z", dollars=12.5, unpriced_share=0.2,
+        promote={"model": "ab" * 32}, forked_from="mine_2p:a@3", items={"RUNNING": 3},
+    )  # fmt: skip
+    ungated.answers["GET", "/training/progress"][1]["verdict"]["detail"] = "word " * 40
+    words = ("loop", "status", "l")
+    lines, _ = on_terminal(["-m", "ringraft", *words, "--addr", ungated.address], columns=columns)
+    assert sum(max(1, math.ceil(len(line) / columns)) for line in lines) <= 24
+    assert lines[-2].split()[0] == "80" and "window_games" not in "".join(lines)
+    wide, _ = on_terminal(["-m", "ringraft", *words, "-o", "wide", "--addr", ungated.address], columns=columns)
+    for text in ("\n".join(wide), run_at(ungated.address, *words)[1]):
+        assert text.count(" yes") == 80 and text == Naming("mine_2p:a@3", "window_games=4000", "random")
+        assert "promote." not in text and "forked_from" not in text
+
+
+def test_a_status_counts_the_failed_items_and_names_one_to_reproduce(ungated, run_at):
+    row = {"purpose": "milestone", "failed": 3, "ended": 4, "recent_failed": 3, "work_id": "l.g6.1", "error": "crash"}
+    ungated.answers["GET", "/loop/status"][1].update(failures=[row], state="failed", failed_item="l.g6.2")
+    text = run_at(ungated.address, "loop", "status", "l")[1]
+    assert {"failed 3 of 4 milestone items", "ringraft work reproduce l.g6.2"} <= set(lines_of(text))
+    assert "failed_item" not in text
 
 
 def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
