@@ -176,13 +176,22 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     },
 }
 """The fields that only some stages have."""
+_STAGES_FIELDS: Final = {stage: {**STAGE_FIELDS, **OWN_FIELDS.get(stage, {})} for stage in PLACEHOLDERS}
+PLACES_OF_STAGE_FIELDS: Final = {
+    name: " or ".join(stage for stage, fields in _STAGES_FIELDS.items() if name in fields)
+    for fields in _STAGES_FIELDS.values()
+    for name in fields
+}
+_OF_STAGES: Final = {
+    name: f"belongs to a stage; indent it under {stages}" for name, stages in PLACES_OF_STAGE_FIELDS.items()
+}
+_OF_LOOPS: Final = {
+    name: setting.traits.game_default.value or "is a setting of loops; indent it under loop"
+    for name, setting in SETTINGS.items()
+}
+"""The errors for a field in the wrong section. A section's own fields take precedence."""
 _LOOP: Final = Object(
-    fields_where(lambda setting: setting.traits.game_default is GameDefault.UNDER_LOOP),
-    refused={
-        name: setting.traits.game_default.value
-        for name, setting in SETTINGS.items()
-        if setting.traits.game_default is not GameDefault.UNDER_LOOP
-    },
+    fields_where(lambda setting: setting.traits.game_default is GameDefault.UNDER_LOOP), refused=_OF_STAGES | _OF_LOOPS
 )
 GAME: Final = Object(
     {
@@ -237,13 +246,13 @@ GAME: Final = Object(
         ),
         **{
             stage: Field(
-                Object({**STAGE_FIELDS, **OWN_FIELDS.get(stage, {})}),
+                Object(fields, refused=_OF_LOOPS | _OF_STAGES),
                 fix="put the command on an indented line below it, after 'command:'",
             )
-            for stage in PLACEHOLDERS
+            for stage, fields in _STAGES_FIELDS.items()
         },
     },
-    refused=dict.fromkeys(STAGE_FIELDS, "belongs to a stage; indent it under that stage"),
+    refused=_OF_LOOPS | _OF_STAGES,
 )
 
 

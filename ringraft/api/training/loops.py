@@ -39,6 +39,7 @@ from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer
 from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
+from ringraft.games.manifest import PLACES_OF_STAGE_FIELDS
 from ringraft.problems import short_lives
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
@@ -72,7 +73,12 @@ from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.planners.standing import Standing
 
-BODY = replace(loop.BODY, fields={**league.taking_names(loop.BODY.fields), **continuation.FIELDS, **added_seeds.FIELDS})
+OF_STAGES = {
+    name: f"belongs to a stage; write it under {stages} in game.yaml, and add the game again"
+    for name, stages in PLACES_OF_STAGE_FIELDS.items()
+    if name not in SETTINGS
+}
+BODY = Object({**league.taking_names(loop.BODY.fields), **continuation.FIELDS, **added_seeds.FIELDS}, refused=OF_STAGES)
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
 CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
 FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
@@ -88,7 +94,7 @@ CHANGE = Object(
             Array(String(256, 1), PARAMS_MAX, 1), "Parameters that go back to the game's defaults.", refers=True
         ),
     },
-    refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
+    refused=OF_STAGES | dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(league.taking_names(CHANGEABLE)))
 RECOVER = Object(

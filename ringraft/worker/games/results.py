@@ -29,7 +29,7 @@ from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, VIEWER_FI
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import UNREAD_INPUTS, Note, Output
-from ringraft.worker.process.answers import ANSWER_BYTES_MAX, parse_json
+from ringraft.worker.process.answers import ANSWER_BYTES_MAX, NOT_FINITE, parse_json
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult
 
 GAMES_MAX: Final = 1_000_000_000
@@ -222,7 +222,7 @@ class Run:
         """Validate the ``count`` numbers under ``key`` in a game for points, and return them. None is a void game."""
         expected = (
             f'{{"{key}": […]}} with a number for each of the {count} {of_what}, '
-            f"up to {points.POINTS_MAX:.0e} in size; see {points.HOW_TO}"
+            f"up to {points.POINTS_MAX:.0e} in size, or null where a game has no result; see {points.HOW_TO}"
         )
         given = self._required((key,), expected)[key]
         reported = f"reported {key} = {shown(given)}"
@@ -232,8 +232,7 @@ class Run:
             raise self._wrong(f"{reported}, which is a list of {len(given)}", expected)
         for score in given:
             if not _is_score(score):
-                fault = "too large" if _is_number(score) else "text" if isinstance(score, str) else "not a number"
-                raise self._wrong(f"{reported}, in which {shown(score)} is {fault}", expected)
+                raise self._wrong(f"{reported}, in which {_why_no_score(score)}", expected)
         return given
 
     def fitness(self) -> dict[str, Any]:
@@ -349,6 +348,15 @@ def _is_number(value: Any) -> bool:
 
 def _is_score(value: Any) -> bool:
     return value is None or (_is_number(value) and abs(value) <= points.POINTS_MAX)
+
+
+def _why_no_score(value: Any) -> str:
+    """``parse_json`` gives the numbers that are not finite as text."""
+    if not isinstance(value, str):
+        return f"{shown(value)} is {'too large' if type(value) in (int, float) else 'not a number'}"
+    if not NOT_FINITE.fullmatch(value):
+        return f"{shown(value)} is text"
+    return "one is NaN" if "nan" in value.lower() else "one is infinite"
 
 
 def _count(value: Any) -> int | None:

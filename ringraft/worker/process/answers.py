@@ -23,9 +23,8 @@ COMPLETION_FIELDS: Final = frozenset({"result", "artifacts", "spawn", "then"})
 _LINE: Final = re.compile(rb"[^\r\n]*[\r\n]|[^\r\n]+")
 _PADDING: Final = b" \t\xef\xbb\xbf"
 """Blanks and the bytes of a UTF-8 byte order mark."""
-_STRING_OR_NOT_FINITE: Final = re.compile(
-    r""""(?:[^"\\]|\\.)*+"?|([+-]?\b(?:nan(?:\(\w*\))?|inf(?:inity)?)(?!\w))""", re.IGNORECASE
-)
+NOT_FINITE: Final = re.compile(r"[+-]?\b(?:nan(?:\(\w*\))?|inf(?:inity)?)(?!\w)", re.IGNORECASE)
+_STRING_OR_NOT_FINITE: Final = re.compile(rf""""(?:[^"\\]|\\.)*+"?|({NOT_FINITE.pattern})""", re.IGNORECASE)
 
 
 def parse_json(text: str) -> Any:

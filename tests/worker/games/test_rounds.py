@@ -85,12 +85,15 @@ def test_a_tournament_plays_one_round(task):
         ('{"scores": 4}', "is not a list"),
         ('{"scores": [1, 2]}', "is a list of 2"),
         ('{"scores": [1, 2, "3", 4]}', "'3' is text"),
+        ('{"scores": [1, 2, NaN, 4]}', "one is NaN"),
+        ('{"scores": [1, 2, -nan, 4]}', "one is NaN"),
+        ('{"scores": [1, 2, -Infinity, 4]}', "one is infinite"),
         ('{"scores": [1, 2, 3, 1e10]}', "is too large"),
     ],
 )
 def test_wrong_scores_fail_the_item_and_name_the_page(task, printed, fault):
     failure = run(task("evaluation", f"echo '{printed}'", players=1))
-    assert fault in failure.error
+    assert fault in failure.error and "or null" in failure.error
     assert not failure.retryable and "each of the 4 games" in failure.error and points.HOW_TO in failure.error
 
 
