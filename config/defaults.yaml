@@ -186,7 +186,7 @@ worker:
   item_cpus: null          # CPU limit of one item; null: no limit
   pass_environment: []     # names of the worker's variables that programs get too, such as https_proxy or HF_HOME
   work_types: null         # work types that this worker claims; null: every type that it has an executor for
-  capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
+  capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus (name, vram_gb, count) are checked against the driver, and no more are offered
   all_gpus: false          # offer every GPU of the models in capabilities.gpus; true where the host list has gpu without gpu_count
   isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: items of worker.executors that ask for none see all GPUs
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect, warm

@@ -63,6 +63,7 @@ TIERS = {
         "api/training/test_boards.py", "api/training/test_milestones.py", "problems/test_stalls.py",
         "api/training/test_match_budget.py",
         "api/training/test_match_workers.py",
+        "problems/test_failing_items.py",
         "problems/test_matches.py", "problems/test_gpu_load.py", "api/server/test_review.py",
         "api/work/test_websocket.py", "state/training/test_history_properties.py", "pools/providers/test_rented.py",
         "state/queue/test_failing_workers.py", "worker/files/test_files.py", "worker/games/test_timing.py",

@@ -209,6 +209,8 @@ def _fields(item: Item, changed: Mapping[str, Any]) -> dict[str, Any]:
         if name == "gpu" and isinstance(need, str):
             need = {"names": [need]}
         needs[name] = {**needs.get(name, {}), **need} if isinstance(need, dict) else need
+    if isinstance(needs.get("gpu"), dict) and needs["gpu"].get("count") == 0:
+        del needs["gpu"]
     return {**fields, **changed, "requirements": needs}
 
 

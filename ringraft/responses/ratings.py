@@ -328,6 +328,8 @@ class Experiment(Cost):
     group: str
     seed: int | None
     versions: list[int]
+    code: list[int]
+    """The same, where versions with equal code have one number."""
 
 
 class GroupResult(TypedDict):

@@ -23,6 +23,7 @@ from ringraft.base import schema
 from ringraft.base.address import PORT_MAX, split_address
 from ringraft.base.as_typed import coerce
 from ringraft.base.credentials import CredentialError, parse_value
+from ringraft.base.item_fields import GPUS_MAX
 from ringraft.base.join_token import JoinToken, JoinTokenError
 from ringraft.base.providers import PAID
 from ringraft.base.store_url import parse_store_url
@@ -52,7 +53,10 @@ def _list_of(of: schema.Schema) -> schema.Array:
 
 # These two only convert. The state machine validates capabilities, and the worker validates executors.
 _CAPABILITIES = _fields(
-    gpus=_list_of(_fields(name=_TEXT, vram_gb=_NUMBER)), cpus=_NUMBER, memory_gb=_NUMBER, labels=schema.Anything()
+    gpus=_list_of(_fields(name=_TEXT, vram_gb=_NUMBER, count=_NUMBER)),
+    cpus=_NUMBER,
+    memory_gb=_NUMBER,
+    labels=schema.Anything(),
 )
 _ARGUMENT = _fields(
     required=schema.Boolean(),
@@ -315,7 +319,17 @@ def _capabilities(raw: Any) -> dict[str, Any]:
         fault = str(error)
     if fault is not None:
         raise Fault(f"is invalid: {fault}; for example {{gpus: [{{name: RTX 4090}}], cpus: 8}}")
+    if found.get("gpus"):
+        found["gpus"] = [each for gpu in found["gpus"] for each in _counted(gpu)]
     return found
+
+
+def _counted(gpu: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return one entry for each of a declared GPU's ``count``."""
+    count = gpu.get("count", 1)
+    if count not in range(1, GPUS_MAX + 1):
+        raise Fault(f"has a GPU whose count is {schema.shown(count)}; write a whole number from 1 to {GPUS_MAX}")
+    return [{name: value for name, value in gpu.items() if name != "count"} for _ in range(int(count))]
 
 
 def _executors(raw: Any) -> dict[str, dict[str, Any]]:

@@ -362,6 +362,14 @@ def test_gpus_without_a_name_are_refused_before_a_worker_offers_them() -> None:
         load({"worker.capabilities": "{gpus: [RTX_4090]}"}, {})
 
 
+def test_a_declared_gpu_may_have_a_count() -> None:
+    settings = load({"worker.capabilities": "{gpus: [{name: H100, count: 2}, {name: L4}]}"}, {})
+    assert settings.worker.capabilities == {"gpus": [{"name": "H100"}, {"name": "H100"}, {"name": "L4"}]}
+    for count in ("0", "1.5", "65", "many"):
+        with pytest.raises(ConfigError, match="whose count is"):
+            load({"worker.capabilities": f"{{gpus: [{{name: H100, count: {count}}}]}}"}, {})
+
+
 def test_older_form_of_the_hosts_file_loads(tmp_path: Path) -> None:
     text = """
 p2p_voters: [a, b, c]

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     OutputFormat,
@@ -132,10 +133,11 @@ def _print_all(answer: Answer, rows: Sequence[Rows]) -> None:
 
 
 def ask_confirmation(question: str) -> None:
-    """Ask a yes-or-no question and abort on no. Raises UsageError if stdin is not a terminal."""
+    """Ask a yes-or-no question. Raises CommandFailed on no, and UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Pass --yes to confirm without a terminal")
-    click.confirm(question, abort=True, err=True)
+    if not click.confirm(question, err=True):
+        raise CommandFailed(ExitCode.INTERRUPTED, "stopped, because the answer was no")
 
 
 def _flatten(answer: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

@@ -239,10 +239,14 @@ def _differing_values(run: Body, comparison: Body) -> dict[str, Any]:
     names = comparison["differences"]
     values = {f"{PARAMS_PREFIX}{name}": run["params"][name] for name in names["params"] if name in run["params"]}
     values |= {name: run["settings"][name] for name in names["settings"] if name in run["settings"]}
-    all_versions = {tuple(row["versions"]) for row in comparison["experiments"] if row.get("versions")}
-    if len(all_versions) > 1 and run["versions"]:
-        values["version"] = ",".join(map(str, run["versions"]))
+    if len(set(map(_code_of, comparison["experiments"])) - {""}) > 1 and _code_of(run):
+        values["version"] = _code_of(run)
     return values
+
+
+def _code_of(run: Body) -> str:
+    """A voter of release 0.7 has only the versions, of which several may have the same code."""
+    return ",".join(map(str, run.get("code") or run.get("versions") or ()))
 
 
 def _differs(run: Body, comparison: Body) -> str | None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from ringraft.cli.support.output import age
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError
+from ringraft.client import ApiError, TransferError
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
@@ -16,6 +18,8 @@ if TYPE_CHECKING:
 COLUMNS = ("GROUP", "TYPE", "!ITEMS#", "PENDING#", "RUNNING#", "COMPLETED#", "!FAILED#", "CANCELLED#", "?AGE#")
 COUNTED = (("PENDING", "BLOCKED"), ("ASSIGNED", "RUNNING"), ("COMPLETED",), ("FAILED",), ("CANCELLED",))
 """The item states that each count column adds up."""
+RECOUNTED_MAX = 10_000
+"""The items of a larger group take too long to read, so its row also counts those that reruns have replaced."""
 
 
 async def newest(client: Client, limit: int) -> Sequence[Mapping[str, Any]]:
@@ -24,11 +28,28 @@ async def newest(client: Client, limit: int) -> Sequence[Mapping[str, Any]]:
     Returns an empty list for a cluster of the previous release, which cannot list arrays.
     """
     try:
-        return (await Items(client).groups(limit, arrays=True))[::-1]
+        groups = await Items(client).groups(limit, arrays=True)
     except ApiError as error:
         if error.code != "not_found":
             raise
         return []
+    return [await _without_replaced(client, group) for group in reversed(groups)]
+
+
+async def _without_replaced(client: Client, group: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Count only the newest rerun of each item, as the other commands do. A loop's items have no reruns."""
+    from ringraft.client.artifacts import group_items
+    from ringraft.client.reruns import STOPPED, current_items
+    from ringraft.state.model import LOOP_PREFIX
+
+    has_stopped = any(group["by_state"].get(state) for state in STOPPED)
+    if not has_stopped or group["total"] > RECOUNTED_MAX or group["group"].startswith(LOOP_PREFIX):
+        return group
+    with suppress(TransferError):  # The group has just been deleted.
+        members = await group_items(client, group["group"])
+        replaced = Counter(item["state"] for item in members) - Counter(one["state"] for one in current_items(members))
+        return {**group, "total": group["total"] - replaced.total(), "by_state": Counter(group["by_state"]) - replaced}
+    return group
 
 
 def print_arrays(groups: Sequence[Mapping[str, Any]]) -> None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -43,7 +45,7 @@ from ringraft.cli.work.add import add
 from ringraft.cli.work.compare import compare, render_outcomes
 from ringraft.cli.work.metrics import metrics
 from ringraft.cli.work.output import logs
-from ringraft.cli.work.program import program_fields, with_program
+from ringraft.cli.work.program import READ_S, program_fields, with_program
 from ringraft.cli.work.reproduce import reproduce
 from ringraft.cli.work.rerun import rerun
 from ringraft.client.items import Items
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 NO_WORKER_CODES = frozenset({"NoMatchingWorker", "Unsatisfiable"})
+ARTIFACTS_CHECKED_MAX = 100
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 """The reason codes of ``/work/why`` which mean that nothing blocks the item: it only waits for a free worker."""
 
@@ -142,9 +145,14 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     groups = await arrays.newest(target.client, limit) if is_table and not params else []
     params |= {"arrays": False} if groups else {}
     found: Sequence[items.Item] = await (reader.history if history else reader.all)(limit, **params)
+    shown = f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
     if "group" in params and "node_id" not in params and not history:
-        found = (await _with_archived(target.client, params, found, limit))[:limit]
-    is_cut, shown = len(found) == limit, f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
+        merged = await _with_archived(target.client, params, found, limit + 1)
+        if len(merged) > limit + len(found):  # The archive is read from its newest item, and has more.
+            found, shown = merged[-limit:], plural(limit, "recent item")
+        else:
+            found = merged[:limit]
+    is_cut = len(found) == limit
     if is_cut and is_table and is_terminal() and not params.keys() & {"state", "group", "node_id"}:
         found = await _current(reader, params, limit, {group["group"] for group in groups})
         shown = f"{plural(len(found), 'item')}, with the running ones first"
@@ -203,11 +211,31 @@ async def show(target: Target, work_id: str) -> None:
     Examples:
       ringraft work show 7f3a
     """
-    render(await with_program(target.client, await items.read(target.client, work_id)), _print_item)
+    item = await with_program(target.client, await items.read(target.client, work_id))
+    gone = [] if wants_document() else await _gone_artifacts(target.client, item)
+    render(item, lambda _: _print_item(item, gone))
 
 
-def _print_item(item: items.Item) -> None:
-    print_fields(_fields(item))
+async def _gone_artifacts(client: Client, item: items.Item) -> list[str]:
+    """Return the names of those of an item's first artifacts that no running node has."""
+    import asyncio
+
+    from ringraft.client import ClientError
+    from ringraft.client.artifacts import plan
+    from ringraft.client.files import Files
+
+    gone = []
+    with suppress(ClientError, TimeoutError):
+        async with asyncio.timeout(READ_S):
+            for artifact in plan([item], Path(), by_item=False)[:ARTIFACTS_CHECKED_MAX]:
+                if await Files(client).is_missing(artifact.sha256):
+                    gone.append(artifact.name)
+    return gone
+
+
+def _print_item(item: items.Item, gone: Sequence[str]) -> None:
+    lost = f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None
+    print_fields([*_fields(item), ("artifacts gone", lost)])
     if program := program_fields(item):
         echo()
         print_fields(program, whole=True)

@@ -12,6 +12,8 @@ import click
 def _gpu_count(context: click.Context, option: click.Parameter, count: float | None) -> float | None:
     if count is None or 0 < count < 1:
         return count
+    if count == 0 and context.info_name == "rerun":  # It takes the earlier item's GPUs away.
+        return 0
     if count < 1 or not count.is_integer():
         raise click.BadParameter(f"{count:g} is not a positive whole number or a fraction between 0 and 1")
     return int(count)

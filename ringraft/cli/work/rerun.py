@@ -58,7 +58,7 @@ async def rerun(
     """Start finished items again with changes.
 
     Each becomes a new item, ID.2, which takes its row in the group's table. The earlier item stays as it was. What you
-    do not give stays the same, whatever the defaults below say. So new code needs --workdir.
+    do not give stays the same, whatever the defaults below say. So new code needs --workdir, and no GPU --gpus 0.
 
     Without ids, --group chooses the failed and cancelled items of that group. A COMMAND replaces the earlier one.
 

@@ -73,6 +73,7 @@ def entry(
         "group": name_of(key),
         "seed": recipe.seed,
         "versions": list(recipe.versions),
+        "code": list(recipe.code),
     }
     if until is not None:
         recipe = recipe_of(tables, key, loop, game, until)

@@ -100,6 +100,19 @@ async def test_groups_get_the_verdict_and_one_table_has_every_curve(run_at, tmp_
         assert "--curves is for whole runs" in (await run("toy:other@1", "toy:other@2", "--curves"))[2]
 
 
+async def test_runs_of_two_versions_with_the_same_code_do_not_differ(run_at, tmp_path):
+    async with open_lab(tmp_path) as lab:
+        for name, program in (("a", "learn"), (None, "study"), ("b", "learn")):
+            await lab.add(agents="[random]", train=f'{{command: [{program}, "{{files_list}}", "{{model}}"]}}')
+            if name:
+                await lab.train(name, generations=1, seed=7)
+        _, stdout, _ = await asyncio.to_thread(run_at, lab.api.node.url, "elo", "compare", "toy:a", "toy:b", "--json")
+        first, second = json.loads(stdout)["experiments"]
+        assert first["versions"] != second["versions"]
+        _, stdout, _ = await asyncio.to_thread(run_at, lab.api.node.url, "elo", "compare", "toy:a", "toy:b")
+        assert "DIFFERS" in stdout and "version=" not in stdout
+
+
 async def test_the_unnamed_run_has_a_readable_group_and_voters_of_release_0_6_send_none(run_at, tmp_path, monkeypatch):
     async with open_lab(tmp_path) as lab:
 
@@ -120,7 +133,7 @@ async def test_the_unnamed_run_has_a_readable_group_and_voters_of_release_0_6_se
             comparison = await compare(*arguments, **options)
             del comparison["groups"], comparison["group_verdict"]
             for row in comparison["experiments"]:
-                del row["group"], row["seed"], row["versions"]
+                del row["group"], row["seed"], row["versions"], row["code"]
                 for point in row["curve"]:
                     del point["mean_score"]
             return comparison

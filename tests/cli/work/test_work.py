@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -413,3 +414,51 @@ def test_a_wait_explains_an_item_that_is_not_the_first(node, run, monkeypatch, s
     node.answers["GET", "/work/why/b"] = (200, {"state": "PENDING", "reasons": [{"detail": "7 items are ahead"}]})
     code, _, err = run("wait", *selection, "--wait-s", "30")
     assert (code, err.count("b is PENDING: 7 items are ahead")) == (0, 1)
+
+
+def test_an_arrays_row_counts_a_rerun_in_place_of_its_failed_item(node: FakeNode, run: Any) -> None:
+    rerun = item("s-1.2", "COMPLETED", rerun_of={"work_id": "s-1"})
+    row = {"group": "s", "work_type": "run", "total": 4, "by_state": {"COMPLETED": 2, "FAILED": 2}}
+    node.answers["GET", "/work/groups"] = (200, {"items": [row | {"created_at": rerun["created_at"]}]})
+    node.answers["GET", "/work/items"] = (200, {"items": []})
+    members = [rerun, item("s-1", "FAILED"), item("s-2", "FAILED"), item("s-3", "COMPLETED")]
+    node.answers["GET", "/work/history"] = (200, {"items": members})
+    assert run("list")[1].splitlines()[-1].split()[:8] == ["s", "run", "3", "0", "0", "2", "1", "0"]
+
+
+@pytest.mark.parametrize(("archived", "ids", "note"), [(2, "s-1 s-2", "the oldest 2"), (9, "s-8 s-9", "2 recent")])
+def test_a_groups_list_is_called_the_oldest_only_if_it_is(
+    node: FakeNode, run: Any, archived: int, ids: str, note: str
+) -> None:
+    members = [item(f"s-{at}", "COMPLETED", created_at=f"2026-01-0{at}T00:00:00Z") for at in range(archived, 0, -1)]
+    node.answers["GET", "/work/items"] = (200, {"items": []})
+    node.answers["GET", "/work/history"] = lambda query, _: (200, {"items": members[: int(query["limit"])]})
+    _, stdout, stderr = run("list", "--group", "s", "--limit", "2", "-q")
+    assert stdout.split() == ids.split() and note in stderr
+
+
+def test_show_names_the_artifacts_that_are_gone(node: FakeNode, run: Any) -> None:
+    artifacts = [{"name": "kept.pt", "sha256": "a" * 64}, {"name": "old.pt", "sha256": "b" * 64}]
+    node.answers["GET", "/work/item/a"] = (200, item("a", "COMPLETED", artifacts=artifacts))
+    node.answers["GET", f"/data/file/{'a' * 64}"] = (200, "x")
+    [gone] = [line for line in run("show", "a")[1].splitlines() if "gone" in line]
+    assert "old.pt" in gone and "kept.pt" not in gone
+
+
+def test_the_answer_no_is_not_called_an_interruption(node: FakeNode, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.termui.visible_prompt_func", lambda _: "n")
+    node.answers["GET", "/work/items"] = (200, {"items": [item("a")]})
+    code, _, stderr = run("cancel", "--group", "s")
+    assert code == 130 and "the answer was no" in stderr and "interrupted" not in stderr
+
+
+def test_a_rerun_with_no_gpus_drops_that_requirement(node: FakeNode, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    needs = {"gpu": {"count": 2, "names": ["H100"]}, "cpus": 4}
+    earlier = item("a", "FAILED", requirements=needs, gang=None, group=None, depends_on=[])
+    node.answers["GET", "/work/item/a"] = (200, earlier)
+    added = AsyncMock(return_value=[{"status": "added", "work_id": "a.2"}])
+    monkeypatch.setattr("ringraft.client.runs.voters_before", AsyncMock(return_value=[]))
+    monkeypatch.setattr("ringraft.client.reruns.add_items", added)
+    assert run("rerun", "a", "--gpus", "0")[0] == 0
+    assert added.call_args.args[1][0]["requirements"] == {"cpus": 4}

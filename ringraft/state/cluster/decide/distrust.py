@@ -81,7 +81,7 @@ def trust(tables: ClusterTables, op: ops.TrustNode, at: EntryContext) -> Decisio
     known = tables.distrusts.get(name)
     node_id = known.node_id if known else original_id(tables, name) or tables.outlier_id(name)
     if node_id is None:
-        return Rejected("not_found", f"no node {op.node_id} is known or banned; GET /peers lists the known nodes")
+        return Rejected("not_found", f"no node {op.node_id} is known or banned; see ringraft node list")
     records: dict[RecordId, Any] = {**tables.after_trust(node_id, at)}
     events: list[PendingEvent] = []
     if known is not None:

@@ -21,7 +21,7 @@ DRAINED_MAX = 4096
 def drain(tables: ClusterTables, op: ops.DrainNode, at: EntryContext) -> Decision | Rejected:
     known = original_id(tables, op.node_id)
     if known is None:
-        return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
+        return Rejected("not_found", f"no node {op.node_id} is known; see ringraft node list")
     answer, name = Done({"status": "drained", "node_id": known}), known.lower()
     if name in tables.drained:
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
@@ -38,7 +38,7 @@ def undrain(tables: ClusterTables, op: ops.UndrainNode, at: EntryContext) -> Dec
     drained = tables.drained.get(name)
     known = original_id(tables, op.node_id) if drained is None else drained.node_id
     if known is None:
-        return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
+        return Rejected("not_found", f"no node {op.node_id} is known; see ringraft node list")
     if (why := tables.why_stays_drained(known)) is not None:
         return Rejected("conflict", why)
     effects = Effects(tables, at)
