@@ -15,7 +15,7 @@ from ringraft.state.notices import decide as notice
 from ringraft.state.queue.decide import copies
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.tables import Tables
-from ringraft.state.training import placement
+from ringraft.state.training import books, placement
 from ringraft.state.training.datasets import DATASETS_SINCE
 from ringraft.state.training.decide import campaign, cost, dataset, generation, pace
 from ringraft.state.training.decide.loop_items import LoopFollower, by_loop
@@ -57,6 +57,7 @@ FOLLOWERS = (
     Follower("", by_loop, follow_loop, is_followed=True),
     Follower("dataset", placement.placed, placement.follow, is_followed=True),
     Follower("copy", copies.ended_leases, copies.follow, is_followed=True),
+    Follower("ancestry", books.unnumbered, books.follow, is_followed=True),
 )
 
 UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (
@@ -75,5 +76,7 @@ def concerns_followers(tables: Tables, changes: list[Change]) -> bool:
         spec = item.spec
         is_of_training = spec.new.work_type in cost.METERED_TYPES or spec.minted is not None
         if (is_of_training and spec.new.class_key) or spec.id.startswith(LOOP_PREFIX):
+            return True
+        if spec.new.work_type == books.TOURNAMENT and tables.version >= books.BOOKS_SINCE:
             return True
     return False

@@ -17,6 +17,7 @@ from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training import timings
+from ringraft.state.training.books import without_number
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
 from ringraft.state.training.campaign_workers import WorkTypes, campaign_shapes, yields_to_urgent
 from ringraft.state.training.completion import TRAINING_TYPES, Completion
@@ -69,6 +70,7 @@ class Answers(TrainingTables):
         return item if item.spec.new.span is None else with_current_window(self, item)
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:
+        stored = without_number(self, stored, asked)
         return is_same_request(self, stored, asked if stored.origin is None else with_leader(self, asked))
 
     def may_outgrow(self, group: str, parent: str | None) -> bool:

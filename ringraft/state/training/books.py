@@ -3,28 +3,35 @@
 A match program takes game ``n`` from line ``n // players`` of a book whose size only it knows. Numbers without gaps
 use every line of any book before the first is repeated. Each run keeps its own count, so that its seed gives the same
 games whatever other runs have played.
+
+The leader's steps and campaigns number their items as they create them. ``follow`` numbers those that others add.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 import msgpack
 
-from ringraft.state.model import NewItem
+from ringraft.state.model import Done, NewItem
 from ringraft.state.payloads import sha256_of, unpacked_map
-from ringraft.state.queue.decision import RecordId
+from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId
+from ringraft.state.queue.records import Item
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import TOTAL_MAX, key_of
+from ringraft.state.training.outliers import MATCH_TYPES
 from ringraft.state.training.records import TrainingTables
 
 BOOKS_SINCE: Final = 12
+TOURNAMENT: Final = "tournament"
 PAIRS_MAX: Final = 1000
 """The pairs that a run remembers, which are those of about 200 generations. It forgets the longest unused first."""
 PAIR_BYTES: Final = 8
+ITEM_GAMES: Final = 20
+"""What a worker plays of an item without ``num_games``."""
 
 
 class Books:
@@ -36,24 +43,33 @@ class Books:
         """As in ``AncestryRecord.pair_games``, for the runs in which they have changed."""
 
     def number(self, new: NewItem) -> NewItem:
-        """Return a match with the pair's next ``first_game``, if its program gets that. Any other item stays."""
+        """Return a match with the pair's next ``first_game``, if its program gets that. Any other item stays.
+
+        A tournament's item is one game, whose ``match`` is its line.
+        """
         tables = self._tables
-        if tables.version < BOOKS_SINCE or new.work_type != "evaluation":
+        if tables.version < BOOKS_SINCE or new.work_type not in MATCH_TYPES:
             return new
         game, config = game_of_variant(tables, new.class_key), unpacked_map(new.config)
         if game is None or "first_game" not in game.declaration.match_placeholders:
             return new
-        games, keys = config.get("num_games"), _runs_of(tables, new, config)
+        agents = _agents_of(tables, new, config)
+        games = len(agents) if new.work_type == TOURNAMENT else config.get("num_games", ITEM_GAMES)
+        keys = _runs_of(tables, new, agents)
         if type(games) is not int or not 0 < games <= TOTAL_MAX or not keys:
             return new
         for key in keys:
             if key not in self._counts:
                 self._counts[key] = dict(tables.ancestries[key].pair_games)
-        pair = _pair_of(config)
+        pair = hashlib.sha256(repr(agents).encode()).digest()[:PAIR_BYTES]
         first_game = max([self._counts[key].pop(pair, 0) for key in keys])
+        numbers = {"first_game": first_game}
+        if new.work_type == TOURNAMENT:
+            line = -(-first_game // games)
+            first_game, numbers = line * games, {"match": line}
         for key in keys:
             self._counts[key][pair] = min(TOTAL_MAX, first_game + games)
-        return replace(new, config=msgpack.packb(config | {"first_game": first_game}))
+        return replace(new, config=msgpack.packb(config | numbers))
 
     def with_counts(self, records: Mapping[RecordId, Any]) -> dict[RecordId, Any]:
         """Return the command's changed records, with the new counts."""
@@ -64,21 +80,63 @@ class Books:
         return changed
 
 
-def _agents_of(config: Mapping[str, Any]) -> list[str]:
+def unnumbered(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> Sequence[list[str]]:
+    """Return the ids of the new matches whose games nobody has chosen, if there are any."""
+    if tables.version < BOOKS_SINCE:
+        return ()
+    added = (item for old, item in changes if old is None and item.end is None)
+    work_ids = [item.spec.id for item in added if item.spec.new.work_type in MATCH_TYPES and _is_open(tables, item)]
+    return (work_ids,) if work_ids else ()
+
+
+def _is_open(tables: TrainingTables, item: Item) -> bool:
+    """A single item with a seed or a number asks for certain games, and so does a rerun."""
+    new, parent = item.spec.new, tables.item(item.spec.parent or "")
+    if new.work_type == TOURNAMENT and parent is not None and parent.spec.new.work_type == "plan":
+        return True
+    return not new.rerun_of and unpacked_map(new.config).keys().isdisjoint(("first_game", "match", "seed"))
+
+
+def follow(tables: TrainingTables, work_ids: Sequence[str], _: EntryContext) -> Decision | None:
+    books, items = Books(tables), {}
+    for work_id in work_ids:
+        item = tables.items[work_id]
+        if (new := books.number(item.spec.new)) is not item.spec.new:
+            items[work_id] = item._replace(spec=replace(item.spec, new=new))
+    return Decision(Done({}), items, records=books.with_counts({})) if items else None
+
+
+def without_number(tables: TrainingTables, stored: NewItem, asked: NewItem) -> NewItem:
+    """Return ``stored`` with the config of ``asked``, if they differ only in what ``follow`` has added."""
+    if tables.version < BOOKS_SINCE or stored.work_type not in MATCH_TYPES:
+        return stored
+    own, config = unpacked_map(stored.config), unpacked_map(asked.config)
+    name = "match" if stored.work_type == TOURNAMENT else "first_game"
+    is_numbered = name not in config and own == config | {name: own.get(name)}
+    return replace(stored, config=asked.config) if is_numbered else stored
+
+
+def _agents_of(tables: TrainingTables, new: NewItem, config: Mapping[str, Any]) -> list[str]:
     """A model opens alike with any number of simulations."""
-    return sorted(str(config.get(role)).lower().partition("@")[0] for role in ("candidate", "opponent"))
+    agents = config.get("seats") if new.work_type == TOURNAMENT else _sides_of(tables, key_of(new), config)
+    return sorted(str(agent).lower().partition("@")[0] for agent in agents) if isinstance(agents, list) else []
 
 
-def _pair_of(config: Mapping[str, Any]) -> bytes:
-    return hashlib.sha256(repr(_agents_of(config)).encode()).digest()[:PAIR_BYTES]
+def _sides_of(tables: TrainingTables, key: str, config: Mapping[str, Any]) -> list[Any]:
+    """A side that is left out is the model that a worker would choose now (``training/stages/resolve.py``)."""
+    trained = tables.lineages[key].models if key in tables.lineages else ()
+    best, newest = tables.best_model(key).hex(), [model.hex() for model in reversed(trained)]
+    candidate = config.get("candidate") or next(iter(newest), best)
+    rivals = (model for model in (best, *newest) if model and model != candidate)
+    return [candidate, config.get("opponent") or next(rivals, None)]
 
 
-def _runs_of(tables: TrainingTables, new: NewItem, config: Mapping[str, Any]) -> list[str]:
+def _runs_of(tables: TrainingTables, new: NewItem, agents: Sequence[str]) -> list[str]:
     """Return the runs that count a match: a loop's own, and for any other match also those of its models."""
     own_key = key_of(new)
     if new.origin is not None and new.origin.loop:
         return [own_key] if own_key in tables.ancestries else []
-    models = [sha256_of(agent) or b"" for agent in _agents_of(config)]
+    models = [sha256_of(agent) or b"" for agent in agents]
     numbers = tables.indexes.model_generations
     return sorted(
         key for key in tables.ancestries if key == own_key or any((key, model) in numbers for model in models)

@@ -9,9 +9,11 @@ import pytest
 
 from ringraft.games import manifest
 from ringraft.games.loop_settings import LoopSettings, with_defaults
+from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.state.commands import Tick
 from ringraft.state.model import AVOIDED_NODES_MAX, Command, Purpose
 from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
+from ringraft.state.training import books
 from ringraft.state.training.declaration import Declaration, as_played
 from ringraft.training.controller.sizes import match_warnings
 from ringraft.training.history.loops import settings_of
@@ -58,14 +60,48 @@ async def test_no_pair_skips_or_repeats_a_number_in_any_kind_of_match(run):
 
 
 async def test_a_campaign_goes_on_after_the_gate_of_its_pair(run):
+    pair = await two_models(run)
+    await run.post("/campaigns", work_type="evaluation", config=TOY | pair, item_units=10)
+    claimed = await run.post("/work/claim", node_id="w1", work_types=["evaluation"], max_items=2)
+    assert [item["config"]["first_game"] for item in claimed["items"]] == [60, 70]
+
+
+async def two_models(run):
+    """Return a pair that has played 60 games: its gate, and the final match."""
     await run.add(match=WITH_BOOK)
     await run.post("/loop/start", **TOY, generations=2, num_games=20, final_games=20, rating_share=0)
     await run.until(lambda item: False)
-    pair = {"candidate": run.model(1), "opponent": run.model(2)}
-    played = 40 + 20  # Its gate, and the final match.
-    await run.post("/campaigns", work_type="evaluation", config=TOY | pair, item_units=10)
-    claimed = await run.post("/work/claim", node_id="w1", work_types=["evaluation"], max_items=2)
-    assert [item["config"]["first_game"] for item in claimed["items"]] == [played, played + 10]
+    return {"candidate": run.model(1), "opponent": run.model(2)}
+
+
+async def test_a_single_item_goes_on_in_the_book_unless_it_asks_for_certain_games(run):
+    pair = await two_models(run)
+    configs = [pair | {"num_games": 10}, pair, pair | {"first_game": 4}, pair | {"seed": 1}, {}, pair]
+    for status in ("added", "exists"):
+        for number, config in enumerate(configs):
+            added = await run.post("/work/add", work_id=f"m{number}", work_type="evaluation", config=TOY | config)
+            assert added["status"] == status
+    items = [run.api.node.replica.machine.item(f"m{number}") for number in range(len(configs))]
+    assert [item["config"].get("first_game") for item in items] == [60, 70, 4, None, 90, 110]
+    assert books.ITEM_GAMES == DEFAULT_GAMES["evaluation"]
+    await run.until(lambda item: False)
+
+
+async def test_tournaments_and_matches_share_the_lines_of_a_book(run):
+    pair, lines = await two_models(run), []
+    for _ in range(2):
+        started = await run.post("/tournament/start", **TOY, agents=list(pair.values()), cycles=2)
+        await run.until(lambda item: False)
+        claim = {"node_id": "w1", "work_types": ["tournament"], "max_items": 10}
+        for item in (await run.post("/work/claim", **claim))["items"]:
+            lines.append(item["config"]["match"])
+            await run.post(
+                "/work/complete", work_id=item["work_id"], token=item["lease"]["token"], result={"points": [1, 0]}
+            )
+        await run.until(lambda item: False)
+        assert (await run.get(f"/tournament/status?id={started['id']}"))["played"] == 4
+    await run.post("/work/add", work_type="evaluation", config=TOY | pair)
+    assert lines == list(range(30, 38)) and (await run.claim())["config"]["first_game"] == 76
 
 
 async def test_a_seed_gives_the_same_numbers_in_another_run(run):
