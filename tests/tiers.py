@@ -46,7 +46,7 @@ TIERS = {
         "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
         "problems/test_advice.py",
         "api/training/test_games.py", "api/training/test_branches.py", "api/training/test_elo.py",
-        "cli/training/test_spellings.py",
+        "cli/training/test_spellings.py", "cli/training/test_points_compared.py",
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",
         "pools/test_lifecycle.py", "training/ratings/test_ratings.py", "compat/test_logs.py",

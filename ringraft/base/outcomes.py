@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.run_key import UNNAMED
+
 ELO_SHOWN_MAX: Final = 1200.0
 """The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
 RUNS_SHOWN: Final = 5
@@ -88,7 +90,7 @@ def first_few(names: Sequence[str], limit: int = RUNS_SHOWN) -> str:
 
 def mean_text(mean: Mapping[str, Any]) -> str:
     """Mean points with their interval, as in ``54.2 (48.1 to 60.3)``."""
-    value, low, high = (_points_text(mean[part]) for part in ("value", "low", "high"))
+    value, low, high = (points_text(mean[part]) for part in ("value", "low", "high"))
     return f"{value} ({low} to {high})"
 
 
@@ -96,11 +98,11 @@ def lead_text(lead: Mapping[str, Any], *, is_points: bool, sign: str = "+") -> s
     """A lead with its interval, as in ``+0.24 points a game (+0.11 to +0.37)``."""
     if not is_points:
         return elo_text(lead, sign=sign)
-    value, low, high = (_points_text(lead[part], sign) for part in ("value", "low", "high"))
+    value, low, high = (points_text(lead[part], sign) for part in ("value", "low", "high"))
     return f"{value} points a game ({low} to {high})"
 
 
-def _points_text(points: float, sign: str = "-") -> str:
+def points_text(points: float, sign: str = "-") -> str:
     return f"{points:{sign},.0f}" if abs(points) >= 100 else f"{points:{sign}.3g}"
 
 
@@ -157,10 +159,21 @@ def even_note(players: int | None, outcome: str = "winning") -> str:
     return text and f" ({text})"
 
 
+def label(name: str) -> str:
+    """An experiment's name in a sentence."""
+    return "the unnamed run" if name == UNNAMED else name
+
+
+def as_subject(words: str) -> str:
+    """A label at the start of a sentence. A name, which has no space, keeps its case."""
+    return words[0].upper() + words[1:] if " " in words else words
+
+
 def match_lines(match: Mapping[str, Any]) -> list[str]:
     """The score of a match between experiments, and then its verdict and any trouble."""
     sides = " against ".join(
-        f"{name} (generation {number})" for name, number in zip(match["names"], match["generations"], strict=True)
+        f"{label(name)} (generation {number})"
+        for name, number in zip(match["names"], match["generations"], strict=True)
     )
     if len(set(match["names"])) == 1:
         sides = " against ".join(f"generation {number}" for number in match["generations"])
@@ -168,6 +181,8 @@ def match_lines(match: Mapping[str, Any]) -> list[str]:
         lines = [f"Match of {sides}: {match['state']}, {match['games']} of {match['num_games']} games."]
     else:
         record = record_text(match) + even_note(match.get("num_players"))
+        if lead := match.get("points_lead"):
+            record = f"{lead_text(lead, is_points=True)} in {match['games']:,} rounds"
         lines = [f"Match of {sides}: {record}.", f"{verdict['answer']}. {verdict['detail']}"]
     return [*lines, str(match["why"])] if match["why"] else lines
 

@@ -74,7 +74,7 @@ class Ratings(Subject):
         generations: Sequence[int] | None = None,
         num_games: int | None = None,
         key: str | None = None,
-    ) -> training.PlanStarted:
+    ) -> training.MatchStarted:
         """Start a match between two runs' best models, or these ``generations``. ``Gauntlets`` follows its ``id``."""
         numbers = None if generations is None else list(generations)
         body = given(config=config, names=list(names), generations=numbers, num_games=num_games)

@@ -1,6 +1,8 @@
 """The response about who beats whom among a run's generations."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
+
+from ringraft.responses.ratings import MatchPoints
 
 
 class Side(TypedDict):
@@ -25,6 +27,7 @@ class Cell(TypedDict):
     draws: int
     losses: int
     void: int
+    points: NotRequired[MatchPoints]
 
 
 class Matrix(TypedDict):

@@ -227,7 +227,7 @@ class Verdict(Words):
     """
     first_generation: int | None
     recent_gain: Interval | None
-    """The same for it and the best models before it, against `since_generation` and those before that."""
+    """The same against `since_generation`. Without a gate, a few models before each of the two count too."""
     since_generation: int | None
     newer_models: int
     uneven_score: NotRequired[float]
@@ -279,6 +279,7 @@ class CurvePoint(TypedDict):
     hours: float | None
     dollars: float | None
     mean_score: float | None
+    points: NotRequired[MatchPoints]
 
 
 class Cost(TypedDict):
@@ -324,6 +325,8 @@ class Experiment(Cost):
     error: float | None
     is_anchored: bool
     difference: Interval | None
+    points: MatchPoints | None
+    """Against the anchor, of the newest model up to `rated_generation` that has played it."""
     curve: list[CurvePoint]
     group: str
     seed: int | None
@@ -344,6 +347,8 @@ class RunGroup(TypedDict):
     differs: Json
     generation: int | None
     unit: Literal["elo", "score"]
+    agent: NotRequired[str]
+    """Each score is a lead in points over this agent."""
     results: list[GroupResult]
     left_out: dict[str, str]
     mean: Interval | None

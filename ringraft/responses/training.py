@@ -355,6 +355,12 @@ class PlanStarted(TypedDict):
     warnings: list[str]
 
 
+class MatchStarted(PlanStarted):
+    num_games: int
+    played_games: int
+    """More than `num_games`, if that counts rounds."""
+
+
 class Report(TypedDict, total=False):
     """What the steps of every plan may report. A field is missing until a step has reported it."""
 

@@ -40,10 +40,9 @@ async def compare(call: Call) -> Experiments:
     verdict = await asyncio.to_thread(comparison.rate, entries)
     run_groups, group_verdict = await asyncio.to_thread(groups.compare, entries, until)
     rows = [one.row for one in entries]
-    pinned = [one.model for line in lines[:1] for one in line.ratings.rows if one.is_pinned]
     return {
         "config": variant,
-        "anchor": next(iter(pinned), None),
+        "anchor": lines[0].ratings.anchor if lines else None,
         "ratings_age_s": lines[0].ratings_age_s if lines else 0,
         "verdict": verdict,
         "groups": run_groups,

@@ -29,6 +29,7 @@ from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import details_of
 from ringraft.training.history.recipes import seed_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
+from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
@@ -106,7 +107,7 @@ async def compare(call: Call) -> GenerationsCompared:
     if first is not None and second is not None:
         lead = await asyncio.to_thread(first_line.ratings.difference, second.model, first.model)
         measured = await asyncio.to_thread(measured_lead, first_line.ratings, second.model, first.model)
-    words = _words(call.query["first"], call.query["second"], lead, measured)
+    words = _words(call.query["first"], call.query["second"], lead, measured, first_line.ratings)
     if measured is None:
         words["detail"] += f" To play them: ringraft elo match {second_key}@{second_number} {first_key}@{first_number}"
     if first_model == second_model:
@@ -138,11 +139,11 @@ def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
     }
 
 
-def _words(first: str, second: str, estimate: Interval | None, measured: Lead | None) -> Words:
+def _words(first: str, second: str, estimate: Interval | None, measured: Lead | None, ratings: Ratings) -> Words:
     if measured is not None:
         return between(second, first, measured)
     if estimate is not None:
-        return unplayed(second, first, estimate)
+        return unplayed(second, first, estimate, has_points=bool(ratings.points))
     return {"answer": "Not comparable", "detail": f"No rating games link {first} and {second}."}
 
 

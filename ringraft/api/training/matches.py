@@ -20,7 +20,7 @@ from ringraft.base.run_name import players_of
 from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, Object
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
 from ringraft.responses.ratings import Match
-from ringraft.responses.training import PlanStarted
+from ringraft.responses.training import MatchStarted
 from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
@@ -56,6 +56,14 @@ class Matches(plans.Plans):
 
     def __init__(self) -> None:
         super().__init__(replace(plans.GAUNTLET, body=BODY), MATCH_PREFIX)
+
+    async def start(self, call: Call) -> MatchStarted:
+        started = await super().start(call)
+        tables = call.node.replica.machine.tables
+        variant = variants.variant_of_runs(tables, call.body["config"], call.body["names"], variants.Use.READ)
+        game, size = game_of_variant(tables, variant), call.body.get("num_games", GAMES)
+        round_games = 1 if game is None else game.declaration.round_games
+        return {**started, "num_games": size, "played_games": size * round_games}
 
     def _needs_leader(self, body: Body) -> bool:
         return True
@@ -131,5 +139,5 @@ def routes() -> list[Route]:
               body_example={"config": "hex8", "names": ["baseline", "wide"]},
               body_forms=({"properties": {"names": {"uniqueItems": True}}}, {"required": ["generations"]}),
               doc="`/training/experiments` lists it under `matches`, and `/gauntlet/status` takes its id.",
-              answers=[Answer(200, "The match was started.", PlanStarted)]),
+              answers=[Answer(200, "The match was started.", MatchStarted)]),
     ]  # fmt: skip

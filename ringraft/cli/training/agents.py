@@ -56,10 +56,15 @@ def points_columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, Cell]:
 
 
 def with_lead(columns: dict[str, Cell], rows: Iterable[Mapping[str, Any]], *, before: str) -> dict[str, Cell]:
-    """Add the lead in points. Programs read the columns of CSV by their places, so there it comes last."""
+    """Add the lead in points, if any of the rows has one."""
+    return with_columns(columns, _means(rows, "!POINTS AHEAD", "lead"), before=before)
+
+
+def with_columns(columns: Mapping[str, Cell], added: dict[str, Cell], *, before: str) -> dict[str, Cell]:
+    """Programs read the columns of CSV by their places, so there the added ones come last."""
     cells = list(columns.items())
     place = len(cells) if wants_csv() else list(columns).index(before)
-    return dict(cells[:place]) | _means(rows, "!POINTS AHEAD", "lead") | dict(cells[place:])
+    return dict(cells[:place]) | added | dict(cells[place:])
 
 
 def _means(rows: Iterable[Mapping[str, Any]], heading: str, side: str) -> dict[str, Cell]:

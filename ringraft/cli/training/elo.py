@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import even_text, gain_text, score_text, short_answer
+from ringraft.base.outcomes import even_text, gain_text, points_text, score_text, short_answer
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -33,7 +33,7 @@ from ringraft.cli.support.request import Answer, Cell, Commands, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments, matrix, result_commands, result_exclusions
-from ringraft.cli.training.agents import agent_text, interval_columns, short_agent, with_lead
+from ringraft.cli.training.agents import agent_text, interval_columns, short_agent, with_columns, with_lead
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
@@ -201,7 +201,7 @@ async def milestones(target: Target, run: RunKey | None) -> None:
 
     The default is the most recently active run.
 
-    Each time the run has grown by half, its newest best models play these opponents. A score of 0.5 is even.
+    Each time the run has grown by half, its best model plays these opponents. A score of 0.5 is even.
 
     \b
     Examples:
@@ -285,9 +285,17 @@ HISTORY = Rows(
 )  # fmt: skip
 
 
+def _points_lead(row: Answer) -> object:
+    lead = row.get("points_lead")
+    return lead if lead is None or wants_csv() else points_text(lead, "+")
+
+
 def _print_history(page: Answer) -> None:
     counts: dict[str, Cell] = {"WINS#": "wins", "DRAWS#": "draws", "LOSSES#": "losses"}
-    _with_csv_columns(HISTORY, counts | _agent_columns(page))(page)
+    rows = _with_csv_columns(HISTORY, counts | _agent_columns(page))
+    if any(row.get("points_lead") is not None for row in page["items"]):
+        rows = replace(rows, columns=with_columns(rows.columns, {"!POINTS AHEAD#": _points_lead}, before="!RESULT"))
+    rows(page)
     if even := _even_wins(page):
         echo_err(even)
     if page.get("next_cursor"):

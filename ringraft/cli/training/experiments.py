@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -29,8 +30,9 @@ from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS, interval_columns, pairs_text, rating_columns, short_agent
+from ringraft.cli.training.agents import BOUNDS, interval_columns, pairs_text, rating_columns, short_agent, with_lead
 from ringraft.cli.training.loops import HOW_TO_PRICE
+from ringraft.client import ApiError
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Datasets
 from ringraft.run_key import FORM, UNNAMED, RunKey
@@ -53,14 +55,29 @@ async def _names_of(client: Client, words: tuple[str, ...]) -> tuple[str, list[s
     """Return the game of these runs, and their names as the API takes them. Raises UsageError, ClientError."""
     runs = [parse_run(word) for word in words]
     games = dict.fromkeys(run.variant for run in runs)
-    if len({run.game for run in runs}) > 1 and any(run.generation for run in runs):
-        raise click.UsageError(f"{' and '.join(games)} are not one game; play an agent with `ringraft gauntlet start`")
-    if len(games) > 1 and len({(await Datasets(client).get(game))["config"] for game in games}) > 1:
+    if len(games) > 1 and len(await _variants_of(client, list(games), words)) > 1:
         raise click.UsageError(f"{' and '.join(games)} are different games or variants; give runs of one")
     names = [run.name or UNNAMED for run in runs]
     if len({(run.name, run.generation) for run in runs}) < len(runs):
         raise click.UsageError(f"{' '.join(words)} names one run twice; give different runs")
     return runs[0].variant, names
+
+
+async def _variants_of(client: Client, games: list[str], words: tuple[str, ...]) -> set[str]:
+    """A bare word that is no game, beside a run, is taken for an agent. Raises UsageError, ClientError."""
+    variants, errors = set(), {}
+    for game in games:
+        try:
+            variants.add((await Datasets(client).get(game))["config"])
+        except ApiError as error:
+            errors[game] = error
+    for agent, refusal in errors.items():
+        if not (variants and agent in words and refusal.code == "not_found"):
+            raise refusal
+        run = next(word for word in words if parse_run(word).variant not in errors)
+        command = f"""ringraft gauntlet start {run} 'opponents=["{agent}"]' --wait"""
+        raise click.UsageError(f"{agent} is no run; if it is a fixed agent, play it with: {command}")
+    return variants
 
 
 def _are_runs(first: str, others: tuple[str, ...]) -> bool:
@@ -93,8 +110,8 @@ async def compare(
     --curves has the generations with rating games, so it lacks most that failed their gate. Its GAMES, HOURS and
     DOLLARS end with that generation's training, and so leave out the matches and self-play that followed.
 
-    Two generations, each as GAME[:NAME]@N, give their difference in Elo with its 95 % interval. The answer rests
-    on the games between the two models, which elo match plays. ELO is the estimate of the ratings for generation GEN.
+    Two generations, each as GAME[:NAME]@N, give their difference with its 95 % interval. The answer rests on the
+    games between the two models, which elo match plays. ELO is the estimate of the ratings for generation GEN.
 
     \b
     Examples:
@@ -141,7 +158,10 @@ def _print_difference(found: Body) -> None:
     ]
     columns: dict[str, Cell] = {"GENERATION": "name", "MODEL": "model", **rating_columns("!ELO#", "rating")}
     columns |= {"+LEAD#": "value", "+LOW#": "low", "+HIGH#": "high"}
-    Rows("", columns)([first, second | (found.get("measured") or found["difference"] or {})])
+    second |= found.get("measured") or found["difference"] or {}
+    if lead := found.get("points_lead"):
+        second["points"] = {"lead": lead}
+    Rows("", with_lead(columns, [second], before="!ELO#"))([first, second])
 
 
 def _print_curves(comparison: Body) -> None:
@@ -168,6 +188,7 @@ def _print_curves(comparison: Body) -> None:
         columns["!MEAN SCORE#"] = "mean_score"
     for name in dict.fromkeys(name for differs in differs_by_run.values() for name in differs):
         columns[name] = partial(_differing_cell, name)
+    columns = with_lead(columns, rows, before="!ELO#")
     Rows("", columns, f"no run of {comparison['config']} has a model with rating games yet")(rows)
     if comparison["others"]:
         echo_err(_others_line(comparison))
@@ -186,6 +207,10 @@ def _print_comparison(found: Body) -> None:
     ranked = sorted(
         found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
     )
+    if has_points := [row for row in ranked if row.get("points")]:
+        by_lead = sorted(has_points, key=lambda row: -row["points"]["lead"]["value"])
+        ranked = [*by_lead, *(row for row in ranked if not row.get("points"))]
+        ranked.sort(key=lambda row: row["name"] != found["verdict"]["top"])
     columns: dict[str, Cell] = {
         "NAME": "name",
         "!ELO#": lambda row: None if row["elo"] is None else round(row["elo"]),
@@ -202,6 +227,7 @@ def _print_comparison(found: Body) -> None:
         "+GROUP": lambda row: row.get("group"),
         "+SEED#": lambda row: row.get("seed"),
     }
+    columns = with_lead(columns, ranked, before="!ELO#")
     Rows("", columns, f"{found['config']} has no runs; start one with `ringraft loop start`")(ranked)
     if ranked and output_options().has_headings:
         if found.get("group_verdict") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
@@ -214,6 +240,7 @@ def _print_comparison(found: Body) -> None:
 
 def _print_groups(groups: list[Body]) -> None:
     is_score = groups[0]["unit"] == "score"
+    heading = "POINTS AHEAD" if "agent" in groups[0] else f"MEAN {groups[0]['unit'].upper()}"
 
     def interval(name: str) -> Cell:
         return lambda group: group[name] and (mean_text(group[name]) if is_score else elo_text(group[name], "", "-"))
@@ -226,7 +253,7 @@ def _print_groups(groups: list[Body]) -> None:
         "GROUP": "name",
         "RUNS#": lambda group: len(group["results"]),
         "UP TO GEN#": "generation",
-        f"!MEAN {'SCORE' if is_score else 'ELO'}#": interval("mean"),
+        f"!{heading}#": interval("mean"),
         "BEHIND#": interval("difference"),
         "?RESULTS": results,
         "!DIFFERS~": lambda group: pairs_text(group["differs"]) or None,
@@ -290,6 +317,8 @@ def _notes(found: Body) -> list[str]:
         names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
         runs = " ".join(RunKey.join(found["config"], name) for name in names)
         lines.append(f"To play their best models: ringraft elo match {runs} --wait")
+    if any(row.get("points") for row in rows):
+        lines.append(f"POINTS AHEAD is the lead over {found['anchor']}, in points a game.")
     if all(one["dollars"] is None for one in rows):
         lines.append(HOW_TO_PRICE)
     elif unpriced := [one["name"] for one in rows if one["unpriced_share"]]:
@@ -311,7 +340,7 @@ def _match_lines(played: Body) -> list[str]:
 @click.command()
 @click.argument("game", metavar=FORM, shell_complete=completion.configs)
 @click.argument("others", nargs=-1, required=True, metavar=FORM, shell_complete=completion.configs)
-@click.option("--games", type=click.IntRange(2, 100_000), default=None, help="The number of games. Default: 200.")
+@click.option("--games", type=click.IntRange(2, 100_000), default=None, help="Games, or rounds. Default: 200.")
 @click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
 @cluster_command
 async def match(target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool) -> int:
@@ -340,10 +369,14 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
         raise click.UsageError("give exactly two runs, as in: ringraft elo match hex8:baseline hex8:wide")
     started = await Ratings(target.client).match(game, names, generations=generations, num_games=games)
     warn(started["warnings"])
+    size, played = started.get("num_games"), started.get("played_games")
+    if played:
+        echo_err(f"the match plays {played:,} games" + (f", in {size:,} rounds" if played != size else ""))
     if not wait:
         render(started, printed(started["id"]))
         return ExitCode.OK
-    report = await plans.follow(target.client, plans.GAUNTLET, started["id"])
+    kind = replace(plans.GAUNTLET, advance=lambda report: (report.get("games", 0), size, "playing"))
+    report = await plans.follow(target.client, kind, started["id"])
     runs = list(dict.fromkeys(names))
     matches = (await Ratings(target.client).compare(game, runs, consistency="linearizable"))["matches"]
     own = next((one for one in matches if one["id"] == started["id"]), None)

@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ringraft.base.outcomes import points_text
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import OutputFormat, output_format, render
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.tables import Heading, print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.training.agents import BOUNDS
 from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
 
@@ -32,6 +34,7 @@ CSV_COLUMNS = (
     "LOSSES#",
     "VOID#",
 )
+POINTS_COLUMNS = ("POINTS AHEAD#", "POINTS AHEAD LOW#", "POINTS AHEAD HIGH#")
 
 
 @click.command()
@@ -79,11 +82,14 @@ def _side_text(side: Side) -> str:
 
 
 def _cell_text(cell: Cell) -> str:
-    return f"{cell['score']:.0%}/{cell['games']}"
+    value = points_text(cell["points"]["lead"]["value"], "+") if "points" in cell else f"{cell['score']:.0%}"
+    return f"{value}/{cell['games']}"
 
 
 def _explain(answer: Matrix) -> str:
     notes = ["the row's score against the column / games" if answer["cells"] else "these generations have no results"]
+    if any("points" in cell for cell in answer["cells"]):
+        notes = ["the row's lead over the column, in points a game / rounds"]
     if answer["cells"] and answer["num_players"] > 2:
         notes.append("the row has one seat, and 50% is even")
     if answer["abandoned"]:
@@ -92,10 +98,12 @@ def _explain(answer: Matrix) -> str:
 
 
 def _print_cells(answer: Matrix) -> None:
-    rows = []
+    rows, has_points = [], any("points" in cell for cell in answer["cells"])
     for cell in answer["cells"]:
         own, opponent = answer["sides"][cell["row"]], answer["sides"][cell["column"]]
         sides = own["first"], own["last"], opponent["first"], opponent["last"], opponent["agent"]
         counts = cell["games"], cell["wins"], cell["draws"], cell["losses"], cell["void"]
-        rows.append((*sides, cell["score"], cell["low"], cell["high"], *counts))
-    print_table(CSV_COLUMNS, rows)
+        lead = cell["points"]["lead"] if "points" in cell else None
+        points = [lead and lead.get(part) for part in BOUNDS] if has_points else []
+        rows.append((*sides, cell["score"], cell["low"], cell["high"], *counts, *points))
+    print_table((*CSV_COLUMNS, *(POINTS_COLUMNS if has_points else ())), rows)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from ringraft.base.outcomes import as_subject, label
 from ringraft.games.description import Description
 from ringraft.responses.parts import Json
 from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, MatchVerdict
@@ -13,13 +15,14 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import games_of
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run, running_ms
 from ringraft.state.view import cost_view, dollars
-from ringraft.training.history.experiments import NAMES_SHOWN, differing, label, learning_settings, name_of, params_of
+from ringraft.training.history.experiments import NAMES_SHOWN, differing, learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
 from ringraft.training.history.recipes import Recipe, deleted_sources, recipe_of
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
-from ringraft.training.ratings.measured import measured_lead
-from ringraft.training.ratings.points import mean_view, own_scores
+from ringraft.training.ratings.measured import direct_scores, measured_lead
+from ringraft.training.ratings.points import against_anchor, match_view, mean_view, own_scores
+from ringraft.training.ratings.statistics import Tally
 
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
@@ -69,6 +72,7 @@ def entry(
         "error": None,
         "is_anchored": False,
         "difference": None,
+        "points": None,
         "curve": [],
         "group": name_of(key),
         "seed": recipe.seed,
@@ -90,7 +94,8 @@ def differences(rows: Sequence[Experiment]) -> Differences:
 def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
     """Add the ratings to the entries' rows, and return the verdict."""
     rated: list[tuple[Experiment, Rating]] = []
-    measured = [measured_models(one.line) for one in entries]
+    ratings = entries[0].line.ratings if entries else Ratings()
+    measured, anchor_games = [measured_models(one.line) for one in entries], against_anchor(ratings)
     for (row, line, *_), models in zip(entries, measured, strict=True):
         # A new best model has no rating games yet. Until it has, its newest measured predecessor stands in.
         newest = line.generations.get(line.best or "", row["generations"])
@@ -99,10 +104,26 @@ def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
             row["rated_generation"], row["is_anchored"] = line.generations[model], rating.is_confirmed
             row["elo"], row["error"] = rating.elo, rating.error
             rated.append((row, rating))
+            agents = (line.rated[one].model for one in reversed(models[: models.index(model) + 1]))
+            row["points"] = match_view(next(filter(None, map(anchor_games.get, agents)), Tally()))
     rated.sort(key=lambda pair: (not pair[1].is_confirmed, -pair[1].elo))
+    if ratings.points:
+        rated = _by_points(rated, ratings)
     for (row, line, marks, *_), models in zip(entries, measured, strict=True):
-        row["curve"] = _curve(line, models, marks, rated[0][1], is_priced=row["dollars"] is not None) if rated else []
-    return _with_unequal_matches(_verdict(rated, entries[0].line.ratings if entries else Ratings()), entries)
+        if rated:
+            row["curve"] = _curve(line, models, marks, rated[0][1], anchor_games, is_priced=row["dollars"] is not None)
+    return _with_unequal_matches(_verdict(rated, ratings), entries)
+
+
+def _by_points(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> list[tuple[Experiment, Rating]]:
+    """Order the runs by how many others they trail in their own games, and then by their lead over the anchor."""
+    scores = direct_scores(ratings, {rating.model for _, rating in rated})
+
+    def place(row: Experiment, rating: Rating) -> tuple[int, float]:
+        trailed = sum(score.mean < 0 for score in scores.get(rating.model, {}).values())
+        return trailed, -row["points"]["lead"]["value"] if row["points"] else math.inf
+
+    return sorted(rated, key=lambda pair: place(*pair))
 
 
 def _hours(duration_ms: int) -> float:
@@ -141,7 +162,7 @@ def _verdict(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> Ex
         )
         return {**early, "state": "unlinked", "answer": "Not comparable", "detail": detail}
     if same := [label(row["name"]) for row, rating in rated[1:] if rating.model == top.model]:
-        detail = f"{leader} and {same[0]} arrived at the same model file."
+        detail = f"{as_subject(leader)} and {same[0]} arrived at the same model file."
         return {**early, "state": "same", "answer": "Same model", "detail": detail}
     return {**early, **_from_own_games(rated, ratings)}
 
@@ -155,7 +176,7 @@ def _from_own_games(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings
         if lead is None:
             estimate = ratings.difference(top.model, rating.model)
             assert estimate is not None
-            words = unplayed(label(leader["name"]), label(rival["name"]), estimate)
+            words = unplayed(label(leader["name"]), label(rival["name"]), estimate, has_points=bool(ratings.points))
             return _with_generations(words, leader, rival)
         leads.append((lead, rival))
     lead, rival = min(leads, key=lambda each: each[0].interval.low)
@@ -202,7 +223,13 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _curve(
-    line: Line, models: Sequence[str], marks: Sequence[Milestone], top: Rating, *, is_priced: bool
+    line: Line,
+    models: Sequence[str],
+    marks: Sequence[Milestone],
+    top: Rating,
+    anchor_games: Mapping[str, Tally],
+    *,
+    is_priced: bool,
 ) -> list[CurvePoint]:
     """At most ``POINTS_MAX`` evenly spread models, with the first and the last."""
     # If two trainings gave the same model, the earlier one counts.
@@ -228,4 +255,6 @@ def _curve(
                 "mean_score": mean_view(scores[rating.model])["value"] if rating.model in scores else None,
             }
         )
+        if means := match_view(anchor_games.get(rating.model, Tally())):
+            points[-1]["points"] = means
     return points

@@ -22,11 +22,6 @@ def name_of(key: str) -> str:
     return RunKey.of(key).name or UNNAMED
 
 
-def label(name: str) -> str:
-    """An experiment's name in a sentence."""
-    return "the unnamed run" if name == UNNAMED else name
-
-
 def keys_of(tables: Tables, variant: str) -> list[str]:
     """The experiments that have games, models or an unfinished loop, the most recently active first."""
     times = [

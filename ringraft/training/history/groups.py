@@ -3,7 +3,8 @@
 A result is the rating of the run's best model, when the run was as long as the shortest of all. Its luck is part
 of the scatter between runs, on which the verdict rests (``ratings.scatter``). But ratings add up the steps within each
 run, and one setting may inflate those more than another. So a group is only "rated higher" until games between the two
-groups agree. A game of one player has mean scores instead, which need no such match.
+groups agree. In a game for points, a result is the lead over the anchor instead. A game of one player has mean scores,
+which need no such match.
 """
 
 from __future__ import annotations
@@ -16,17 +17,17 @@ from itertools import combinations, product
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from ringraft.base.outcomes import elo_text, first_few, mean_text
+from ringraft.base.outcomes import elo_text, first_few, label, mean_text
 from ringraft.base.run_name import SEEDS_MAX, seed_number, without_seed
 from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
 from ringraft.run_key import UNNAMED, RunKey
 from ringraft.training.history.comparison import Entry, measured_models, unequal_matches
-from ringraft.training.history.experiments import differing, label
+from ringraft.training.history.experiments import differing
 from ringraft.training.ratings import points, scatter
 from ringraft.training.ratings.answers import interval_view, uneven_text
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Ratings
 from ringraft.training.ratings.measured import measured_lead
-from ringraft.training.ratings.score import Lead
+from ringraft.training.ratings.score import Lead, Score
 from ringraft.training.ratings.statistics import Interval
 
 NAMES_JOINED: Final = 3
@@ -36,7 +37,7 @@ SEEDS_ADDED: Final = 2
 
 
 class Result(NamedTuple):
-    """The model that stands for a run, and its Elo or mean score."""
+    """The model that stands for a run, and its Elo, lead in points or mean score."""
 
     entry: Entry
     generation: int
@@ -74,10 +75,14 @@ class Scale:
     not show that. So no interval is narrower than the luck of the games alone makes it.
     """
 
-    def __init__(self, ratings: Ratings, *, is_score: bool) -> None:
+    def __init__(self, ratings: Ratings, *, is_solo: bool) -> None:
         self.ratings = ratings
-        self.is_score = is_score
-        self._scores = points.own_scores(ratings) if is_score else {}
+        self.is_solo = is_solo
+        if is_solo:
+            self._scores = {agent: points.mean(sums) for agent, sums in points.own_scores(ratings).items()}
+        else:
+            self._scores = {agent: Score(tally).margin() for agent, tally in points.against_anchor(ratings).items()}
+        self.is_score = is_solo or bool(self._scores)
 
     def result_of(self, entry: Entry, length: int) -> Result | None:
         """Return the run's newest best model up to that generation that has been measured."""
@@ -89,9 +94,8 @@ class Scale:
                 continue
             if not self.is_score:
                 return Result(entry, generation, rating.model, rating.elo, rating.error)
-            if rating.model in self._scores:
-                score = points.mean(self._scores[rating.model])
-                return Result(entry, generation, rating.model, score.value, score.high - score.value)
+            if score := self._scores.get(rating.model):
+                return Result(entry, generation, rating.model, score.value, (score.high - score.low) / 2)
         return None
 
     def has_all(self, results: Sequence[Result]) -> bool:
@@ -135,7 +139,7 @@ def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[R
     """
     if not entries:
         return [], None
-    scale = Scale(entries[0].line.ratings, is_score=entries[0].line.is_solo)
+    scale = Scale(entries[0].line.ratings, is_solo=entries[0].line.is_solo)
     members = _by_recipe(entries)
     named = list(zip(_names(members), members, strict=True))
     groups = [_group(name, own, scale, length) for name, own in named]
@@ -215,7 +219,7 @@ def _view(group: Group, scale: Scale, top_lead: Interval | None, differing_names
         {"name": result.entry.row["name"], "generation": result.generation, "value": scale.rounded(result.value)}
         for result in group.results
     ]
-    return {
+    shown: RunGroup = {
         "name": group.name,
         "runs": [entry.row["name"] for entry in group.entries],
         "differs": {name: values[name] for name in differing_names if name in values},
@@ -226,6 +230,9 @@ def _view(group: Group, scale: Scale, top_lead: Interval | None, differing_names
         "mean": interval_view(scale.shown(scale.mean(group))) if has_mean else None,
         "difference": None if top_lead is None else interval_view(scale.shown(top_lead.negated)),
     }
+    if scale.is_score and not scale.is_solo and scale.ratings.anchor:
+        shown["agent"] = scale.ratings.anchor
+    return shown
 
 
 def _without_test(groups: Sequence[Group], tested: Sequence[Group], scale: Scale) -> GroupVerdict | None:
@@ -267,18 +274,18 @@ def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scal
         if behind := [rival.name for rival in rivals if leads[rival.name].low > 0]:
             sentences.append(f"Its mean is clearly above that of {', '.join(behind)}.")
         sentences.append(_advice_on_seeds(top, closest))
-        if not scale.is_score and _lead_in_matches(top, closest, scale.ratings) is None:
+        if not scale.is_solo and _lead_in_matches(top, closest, scale.ratings) is None:
             sentences.append(
                 "The two groups have not played each other, so their ratings can also hide a difference: "
                 f"{_match_command(top, closest)} would show a large one."
             )
         return {**verdict, "detail": " ".join(sentences)}
     detail = f"With {runs}, it leads {closest.name} by {lead}, which is more than the luck of seeds."
-    for rival in () if scale.is_score else rivals:
+    for rival in () if scale.is_solo else rivals:
         if doubt := _doubt_from_matches(top, rival, scale.ratings):
             answer = f"{top.name} is rated higher"
             return {**verdict, "state": "unconfirmed", "answer": answer, "detail": f"{detail} {doubt}"}
-    played = None if scale.is_score else _lead_in_matches(top, closest, scale.ratings)
+    played = None if scale.is_solo else _lead_in_matches(top, closest, scale.ratings)
     agreement = "" if played is None else f" The games between the groups agree, with a lead of {played.text('-')}."
     return {**verdict, "state": "clear", "answer": f"{top.name} is stronger", "detail": detail + agreement}
 

@@ -113,7 +113,7 @@ async def read_lines(
     recorded = [list(generations.numbers(tables, key)) if generations.newest(tables, key) else [] for key in keys]
     in_gate = {key: _in_gate(tables, key, rows[-GATES_MAX:]) for key, (rows, _) in zip(keys, trained, strict=True)}
     playing = {key: (milestones.playing_model(tables, key) or b"").hex() or None for key in keys}
-    training = _runs_in_training(tables)
+    training = runs_in_training(tables)
     targets = {key: target_sentences(tables, newest_loop(tables, key)) for key in keys}
     is_solo = (game := game_of_variant(tables, variant)) is not None and game.declaration.seats == 1
 
@@ -141,7 +141,7 @@ def with_bests(line: Line, tables: Tables, key: str) -> Line:
     return replace(line, key=key, bests=bests, first=record.earlier[0][1].hex() if record.earlier else None)
 
 
-def _runs_in_training(tables: Tables) -> set[str]:
+def runs_in_training(tables: Tables) -> set[str]:
     keys = {loop.key for loop in tables.loops.values() if loop.state == ACTIVE}
     campaigns = (campaign.order for campaign in tables.campaigns.values() if not campaign.has_ended)
     return keys | {key_of(order) for order in campaigns if order.is_training and not order.loop}
@@ -175,7 +175,7 @@ def mean_points(line: Line) -> list[MeanPoints]:
             for number, agent in agents.items()
             if agent in scores
         ]
-    anchor = next((row.model for row in line.ratings.rows if row.is_pinned), "")
+    anchor = line.ratings.anchor or ""
     played = {number: points.between(line.ratings, agent, anchor) for number, agent in agents.items()}
     return [
         {

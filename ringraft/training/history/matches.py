@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.archive.store import Archive
+from ringraft.base.outcomes import label
 from ringraft.base.run_name import players_of
 from ringraft.responses.ratings import Match
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX
-from ringraft.training.history.experiments import label
 from ringraft.training.ratings.answers import between, interval_view
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval

@@ -17,6 +17,7 @@ from ringraft.responses.matrix import Cell, Matrix, Side
 from ringraft.state.training.match_counts import sum_shared
 from ringraft.training.history.lines import Line
 from ringraft.training.ratings.elo import Pairing
+from ringraft.training.ratings.points import match_view
 from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.statistics import Tally, between_two, score_interval
 
@@ -141,7 +142,7 @@ def _cell_view(row: int, column: int, tallies: Tallies) -> Cell:
         score += share * between_two(interval.value, players)
         low += share * between_two(interval.low, players)
         high += share * between_two(interval.high, players)
-    return {
+    cell: Cell = {
         "row": row,
         "column": column,
         "score": round(score, SCORE_DIGITS),
@@ -153,3 +154,6 @@ def _cell_view(row: int, column: int, tallies: Tallies) -> Cell:
         "losses": total.losses,
         "void": total.void,
     }
+    if means := match_view(total):
+        cell["points"] = means
+    return cell

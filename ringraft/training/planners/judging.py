@@ -167,6 +167,8 @@ class Judge:
         seats = self.game.players
         per_turn = budget.rating_size(generation_size, self.rating_share) / seats
         rotations = int((turn + 1) * per_turn) - int(turn * per_turn)
+        if (schedule := self.standing.milestones) is not None and schedule.is_first_outclassed:
+            earlier = [(number, model) for number, model in earlier if model != schedule.first]
         games_against: Counter[str] = Counter()
         for opponents, share in self._rating_shares(best, earlier, rotations, turn):
             for place, opponent in enumerate(opponents):
@@ -222,7 +224,9 @@ class Judge:
         at_least = budget.least_milestone(self.standing.round_games, final_games)
         total = milestones.count_games(generation_size, schedule.generations, at_least)
         total = min(total, milestones.ITEMS_MAX * self.games_per_item)
-        shares = schedule.share_games(best, total, self._agents, seats, is_new_best=best != self.standing.best)
+        shares = schedule.share_games(
+            best, total, self._agents, seats, is_new_best=best != self.standing.best, has_gate=not self.gate.is_open
+        )
         items = []
         for place, (pair, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"

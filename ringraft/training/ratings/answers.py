@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, even_note, record_text
+from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, as_subject, even_note, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings import points
-from ringraft.training.ratings.score import Lead, Score, pooled
+from ringraft.training.ratings.score import Lead, pooled
 from ringraft.training.ratings.statistics import Interval
 from ringraft.training.ratings.verdict import Played, Run, State, Verdict, is_outclassed
 
@@ -117,28 +117,18 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
         measured = generations[found.model or ""]
         return f"The milestone of generation {measured} is outdated, because {_games([headline], generations)}."
     if found.state is State.UNCLEAR and found.beats_first and not has_alarm and recent and recent.side() >= 0:
-        ahead = f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, by {gain.score.lead.text()}"
-        since = generations[found.step[0].opponent]
-        if is_outclassed(gain.score):
-            ahead = f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, which no longer scores"
-        step = f"{recent.lead.text()} from generation {since} to {generations[found.model or '']}"
-        return f"{ahead}, but the recent step, {step}, does not confirm that the run still gains."
-    clauses = []
-    for pairs in dict.fromkeys(filter(None, ((gain,), tuple(found.step)))):
-        if pairs[0].model == found.model:
-            is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
-            score = pooled([pair.score for pair in pairs])
-            lead = "" if is_beside_answer and not _is_record_misleading(score) else f", for {score.lead.text()}"
-            clauses.append(_games(pairs, generations) + lead)
-    doubt = ""
-    if found.state is State.UNCLEAR and headline.score.side():
-        doubt = "; single models scatter, so that does not settle where the run is going"
-    return f"{'; '.join(clauses).replace('g', 'G', 1)}{even_note(gain.score.players)}{doubt}."
-
-
-def _is_record_misleading(score: Score) -> bool:
-    """Whether one side has won more rounds, and the other has earned more points."""
-    return score.tally.has_points and (score.tally.wins - score.tally.losses) * score.lead.interval.value < 0
+        size = "which no longer scores" if is_outclassed(gain.score) else f"by {gain.score.lead.text()}"
+        since, until = generations[found.step[0].opponent], generations[found.model or ""]
+        step = f"{recent.lead.text()} from generation {since} to {until}"
+        return f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, {size}, but not clearly gaining: {step}."
+    pairs = found.step
+    if not pairs or (gain.model == found.model and (has_alarm or gain.score.side() < 0)):
+        pairs = [gain]
+    score = pooled([pair.score for pair in pairs])
+    is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
+    lead = "" if is_beside_answer else f", for {score.lead.text()}"
+    doubt = ", which could be chance" if found.state is State.UNCLEAR and headline.score.side() else ""
+    return f"{as_subject(_games(pairs, generations))}{lead}{doubt}{even_note(score.players)}."
 
 
 def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
@@ -149,7 +139,8 @@ def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
     tally = pooled([pair.score for pair in pairs]).tally
     void = f" ({tally.void} void)" if tally.void else ""
     own, opponents = named(pair.model for pair in pairs), named(pair.opponent for pair in pairs)
-    return f"{own} {record_text(tally.as_fields())}{void} against {opponents}"
+    record = f"played {tally.games:,} rounds" if tally.has_points else record_text(tally.as_fields())
+    return f"{own} {record}{void} against {opponents}"
 
 
 def _overstated(found: Verdict) -> list[str]:
@@ -191,12 +182,13 @@ def between(first: str, second: str, lead: Lead) -> ratings.MatchVerdict:
     if lead.interval.value < 0:
         first, second, lead = second, first, lead.negated
     if lead.interval.low > 0:
-        return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {lead.text('-')}."}
+        detail = f"It leads {second} by {lead.text('-')}."
+        return {"state": "clear", "answer": f"{as_subject(first)} is stronger", "detail": detail}
     detail = f"The lead of {first} over {second}, {lead.text('-')}, could be luck. More games narrow the interval."
     return {"state": "unclear", "answer": "Not clear", "detail": detail}
 
 
-def unplayed(first: str, second: str, estimate: Interval) -> ratings.MatchVerdict:
+def unplayed(first: str, second: str, estimate: Interval, *, has_points: bool) -> ratings.MatchVerdict:
     """The verdict on two models that have not met. ``estimate`` is the difference of their ratings."""
     if estimate.value < 0:
         first, second, estimate = second, first, estimate.negated
@@ -204,4 +196,6 @@ def unplayed(first: str, second: str, estimate: Interval) -> ratings.MatchVerdic
         f"The ratings estimate that {first} leads {second} by {round(estimate.value):,} Elo, "
         "but the two models have not played each other."
     )
+    if has_points:
+        detail = f"No match has measured the lead in points of {first} over {second}."
     return {"state": "unclear", "answer": ANSWERS[State.UNCONFIRMED], "detail": detail}

@@ -91,6 +91,10 @@ class Ratings:
         self._by_agent = {row.model: row for row in self.rows}
         self._are_linked, self._variance = are_linked, variance
 
+    @property
+    def anchor(self) -> str | None:
+        return next((row.model for row in self.rows if row.is_pinned), None)
+
     def of(self, agent: str) -> Rating | None:
         return self._by_agent.get(agent)
 

@@ -9,6 +9,7 @@ from typing import Final
 from ringraft.games.points import NO_POINTS, PointSums, Sums
 from ringraft.responses import ratings as responses
 from ringraft.training.ratings.elo import Ratings
+from ringraft.training.ratings.measured import direct_scores
 from ringraft.training.ratings.scatter import student_quantile
 from ringraft.training.ratings.score import ONE_LOOK, Score
 from ringraft.training.ratings.statistics import Interval, Tally
@@ -28,6 +29,18 @@ def mean(sums: Sums) -> Interval:
 def between(ratings: Ratings, agent: str, opponent: str) -> PointSums:
     """Return the points of the rating games between two agents, from the side of the first."""
     return ratings.points.get((agent, opponent), NO_POINTS) + ratings.points.get((opponent, agent), NO_POINTS).turned
+
+
+def against_anchor(ratings: Ratings) -> dict[str, Tally]:
+    """Return each agent's rating games against the anchor, if they have points. Do not call this on the event loop.
+
+    Its lead there stands for an agent where Elo would in another game.
+    """
+    if not ratings.points or (anchor := ratings.anchor) is None:
+        return {}
+    scores = direct_scores(ratings, {agent for pair in ratings.points if anchor in pair for agent in pair})
+    tallies = {agent: own[anchor].tally for agent, own in scores.items() if anchor in own}
+    return {agent: tally for agent, tally in tallies.items() if tally.has_points and tally.games >= ROUNDS_MIN}
 
 
 def own_scores(ratings: Ratings) -> dict[str, Sums]:

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from ringraft.duties.duty import DutyContext
+from ringraft.duties.strength import StrengthWatch
 from ringraft.training.planners.judging import MILESTONE_PART
 from ringraft.training.planners.milestones import GAMES_MAX, Schedule, count_games
 from tests.api.finishing import archive, purpose_of
@@ -47,7 +49,7 @@ async def test_a_short_loop_without_rating_games_is_measured_at_its_end_and_its_
     await to_the_end(run)
     assert pairs_played(run) == {(3, 2), (3, "random")}
     verdict = (await progress(run))["verdict"]
-    assert (verdict["answer"], round(verdict["gain"]["value"])) == ("Yes", 687) and "won 200" in verdict["detail"]
+    assert (verdict["answer"], round(verdict["gain"]["value"])) == ("Yes", 687) and "generation 2" in verdict["detail"]
 
 
 async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
@@ -57,6 +59,35 @@ async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
     assert (shown["verdict"]["state"], shown["milestones"]) == ("unconfirmed", [])
     await run.post("/work/complete", **await run.report(last))
     assert (await progress(run))["verdict"]["state"] == "gaining"
+
+
+@pytest.mark.parametrize("kind", ["endless", "campaign"])
+async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, monkeypatch):
+    monkeypatch.setattr("ringraft.training.planners.milestones.count_games", lambda *_: 400)
+    monkeypatch.setitem(test_rollback.SIZES, "games_per_item", 200)
+    report = run.report
+
+    async def draws_against_itself(item):
+        body, config = await report(item), item["config"]
+        if item["work_type"] == "evaluation" and config["candidate"] == config["opponent"]:
+            body["result"] = {"wins": 0, "draws": config["num_games"], "losses": 0}
+        return body
+
+    run.report = draws_against_itself
+    await run.start(kind)
+    held = await run.until_after(7, "selfplay")
+    await archive(node := run.api.node)
+    await StrengthWatch(
+        DutyContext(node.replica, node.consensus, node.clock, lambda: True), node.archive, node.results
+    ).run()
+    await run.post("/work/complete", **await run.report(held))
+    await run.until_after(8, "selfplay")
+    before = len(run.seen)
+    await run.until_after(15, "selfplay")
+    opponents = {item["config"].get("opponent") for item in run.seen[before:]}
+    assert (6, 1) in pairs_played(run) and run.model(1) not in opponents and run.model(9) in opponents
+    verdict = (await progress(run))["verdict"]
+    assert (verdict["answer"], verdict["lead"]["since_generation"], verdict["lead"]["generation"]) == ("Yes", 9, 14)
 
 
 async def test_a_rollback_drops_the_later_milestones_and_makes_one_due(run):
@@ -127,10 +158,11 @@ def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     agents = [f"bot{number}" for number in range(6)]
     step = {(f"g{290 - at}", f"g{200 - at}"): 20 for at in range(6)}
     against_agents = {("g290", agent): 20 for agent in agents}
-    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents | {
+    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False, has_gate=False) == step | against_agents | {
         ("g290", "g1"): 60
     }
     outclassed = replace(schedule, is_first_outclassed=True)
-    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents
+    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False, has_gate=False) == step | against_agents
+    assert outclassed.share_games("g290", 240, [], 2, is_new_best=False, has_gate=True) == {("g290", "g200"): 120}
     assert (count_games(240, 100, 0), count_games(25_000, 100, 0)) == (960, GAMES_MAX)
     assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)

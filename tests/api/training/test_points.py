@@ -120,10 +120,10 @@ async def test_a_trainer_that_plays_is_not_advised_to_raise_num_games_for_fewer_
     assert "raise num_games" not in warning and "judge_games" in warning
 
 
-async def test_a_record_that_goes_against_the_points_is_given_with_them(run):
+async def test_the_reason_has_the_points_and_not_the_rounds_that_were_lost(run):
     await run.loop(BOLD, 7, endless=True, num_games=400, games_per_item=100)
     detail = (await run.progress())["verdict"]["detail"]
-    assert re.search(r"lost \d+ against generation 1, for \+[\d.]+ points a game", detail), detail
+    assert re.match(r"Generation 6 played \d+ rounds against generation 4, for \+[\d.]+ points a game", detail), detail
 
 
 @pytest.mark.parametrize("run", [1], indirect=True)
@@ -158,7 +158,7 @@ async def test_the_side_with_more_points_is_stronger(run, rounds, generations):
     names = {side: f"{KEY}@{number}" for side, number in zip(("first", "second"), generations, strict=True)}
     verdicts = [await play_match(run, generations), await run.get("/training/difference", params=names)]
     winner, lead = (2, 72) if rounds is STEADY else (1, 7.2)
-    assert [each["answer"] for each in verdicts] == [f"generation {winner} is stronger", f"{KEY}@{winner} is stronger"]
+    assert [each["answer"] for each in verdicts] == [f"Generation {winner} is stronger", f"{KEY}@{winner} is stronger"]
     assert f"by {lead} points a game" in verdicts[0]["detail"] and "points a game" in verdicts[1]["detail"]
 
 
@@ -174,7 +174,7 @@ async def test_a_version_with_longer_rounds_advises_to_exclude_the_short_ones(ru
     await run.post("/elo/exclude", config=config, until=until)
     assert (await run.get("/elo/leaderboard", params={"config": KEY}))["items"] == []
     run.rounds = STEADY
-    assert (await play_match(run, [2, 1]))["answer"] == "generation 2 is stronger"
+    assert (await play_match(run, [2, 1]))["answer"] == "Generation 2 is stronger"
     page = await run.get("/elo/leaderboard", params={"config": KEY})
     assert [row["games"] for row in page["items"]] == [200, 200] and "warnings" not in page
     restored = await run.post("/games/toy/restore", version=1)

@@ -57,7 +57,6 @@ REFUSED = {
     "model promote nim@4 none": "both name the model",
     "dataset delete nim@4 --yes": "takes a whole run",
     "elo progress nim --config go": "nim and --config go",
-    "elo match nim@4 random": "gauntlet start",
     "elo match nim:a nim:a": "one run twice",
     "elo match nim:a nim:b num_games=600": "give --games 600",
     "elo match nim:a nim:b nim:c": "exactly two runs",

@@ -62,7 +62,7 @@ def test_the_gain_is_that_of_the_milestone_alone_and_an_inflated_curve_is_named(
 
 def test_a_perfect_score_is_a_lower_bound():
     answer = shown([*chain(9, 39, 1), *ninth((200, 0), (61, 59))], run_of(9))
-    assert verdict_text(answer).startswith("Clearly stronger than generation 1, which no longer scores, but the recent")
+    assert verdict_text(answer).startswith("Clearly stronger than generation 1, which no longer scores, but not")
     assert answer["gain"]["value"] == answer["gain"]["low"] and "+6 Elo" in answer["detail"]
     assert "too high" not in answer["detail"]
 
@@ -73,7 +73,7 @@ def test_each_later_milestone_needs_a_clearer_win():
     earlier = [milestone(f"g{number}", "g0", 60, 0) for number in range(3, 15)]
     assert shown(narrow, run_of(30))["answer"] == "Yes"
     answer = shown([*earlier, *narrow], run_of(30))
-    assert answer["answer"] == "Not clear" and "does not confirm" in answer["detail"]
+    assert answer["answer"] == "Not clear" and "not clearly gaining" in answer["detail"]
 
 
 def test_the_last_milestone_stands_under_its_own_generation_while_the_next_is_played():
@@ -166,7 +166,22 @@ def test_a_measured_loss_is_never_called_stronger(pairs, start):
 @pytest.mark.parametrize("record", [(560, 240), (240, 560)])
 def test_no_number_of_games_tells_the_level_from_one_pair_of_models(record):
     answer = shown([milestone("g8", "g0", *record), milestone("g8", "g5", *record)], run_of(9))
-    assert answer["state"] == "unclear" and "single models scatter" in answer["detail"]
+    assert answer["state"] == "unclear" and "could be chance" in answer["detail"]
+
+
+@pytest.mark.parametrize(("record", "state"), [((80, 40), "gaining"), ((66, 54), "unclear"), ((40, 80), "unclear")])
+def test_behind_a_gate_the_best_model_has_only_to_win_clearly(record, state):
+    gates = [match(f"g{number}", f"g{number - 1}", 24, 16, gate=True) for number in range(1, 9)]
+    games = [milestone("g8", "g0", 48, 12), milestone("g8", "g5", *record)]
+    assert shown([*gates, *games], run_of(9))["state"] == state
+    assert shown(games, run_of(9))["state"] == "unclear"
+
+
+@pytest.mark.parametrize("first", [(200, 0), (55, 5), (42, 18), (30, 30), (18, 42), (5, 55)])
+@pytest.mark.parametrize("recent", [(90, 30), (70, 50), (60, 60), (50, 70), (30, 90)])
+def test_the_reason_of_a_verdict_is_one_short_sentence(first, recent):
+    detail = shown(ninth(first, recent), run_of(9))["detail"]
+    assert len(detail.split()) <= 27 and detail[0].isupper() and ". " not in detail and ";" not in detail, detail
 
 
 def test_one_outlier_among_the_pairs_gives_no_yes():
@@ -229,4 +244,4 @@ def test_a_longer_gate_is_not_advised_for_models_that_were_clearly_worse(wins, i
 def test_an_unclear_verdict_whose_interval_excludes_zero_says_why(first, recent):
     answer = shown([*chain(9, 30, 10), *ninth(first, recent)], run_of(9))
     assert answer["state"] == "unclear" and answer["gain"]["low"] * answer["gain"]["high"] > 0
-    assert "does not settle" in answer["detail"]
+    assert "could be chance" in answer["detail"]
