@@ -23,6 +23,7 @@ from ringraft.base.item_fields import GRACE_DEFAULT_S
 from ringraft.state.training.results import UNPLAYED_GAMES
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.scratch import in_thread
+from ringraft.worker.files.staging import Wait
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import Command, Output, Stream
 from ringraft.worker.process.announcements import fill_item
@@ -42,6 +43,8 @@ TIMEOUT_SHARE: Final = 0.8
 SILENCE_FACTOR: Final = 5
 SILENCE_S_MIN: Final = 1800.0
 """Without a time limit, an engine hangs when it announces nothing for this factor times its longest silence so far."""
+FIRST_SILENCE_S: Final = 86_400.0
+"""Nothing tells how long its first games take."""
 
 
 class Question(NamedTuple):
@@ -66,6 +69,11 @@ class Succession(Protocol):
 
     def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
         """Begin the successor with the engine. Without one, release it."""
+
+
+def silence_limit_s(longest_silence_s: float | None) -> float:
+    """Return when an engine without a time limit hangs. ``longest_silence_s`` is None until its first games."""
+    return FIRST_SILENCE_S if longest_silence_s is None else max(SILENCE_S_MIN, SILENCE_FACTOR * longest_silence_s)
 
 
 async def is_continuous(executor: Executor, context: RunContext) -> bool:
@@ -104,6 +112,7 @@ class ContinuousProgram(Program):
         self._asking: asyncio.Task[Answer] | None = None
         self._hang: AttemptFailure | None = None
         self._why_stopped: str | None = None
+        self._is_wait_noted = False
 
     async def start(self, pool: WarmPool | None = None, surroundings: Mapping[str, Any] | None = None) -> Program:
         assert pool is not None
@@ -233,7 +242,7 @@ class ContinuousProgram(Program):
             if engine.fault is not None or self._hang is not None:
                 self._stop(engine, "")
             if self._why_stopped is None and not self._is_signalled:
-                engine.suspend(engine.is_full or now_s - due_since_s > OVERDUE_REPORTS * stream.report_s)
+                self._suspend_if_behind(engine, now_s - due_since_s > OVERDUE_REPORTS * stream.report_s)
                 if now_s >= ask_at_s and self._asking is None and engine.exit_code is None:
                     self._asking = asyncio.create_task(self._ask(engine, is_due=is_due), name="successor")
                     self._asking.add_done_callback(lambda _: engine.changed.set())
@@ -244,6 +253,13 @@ class ContinuousProgram(Program):
                 async with asyncio.timeout(ask_at_s - now_s if 0 < ask_at_s - now_s < ASK_AGAIN_S else ASK_AGAIN_S):
                     await engine.changed.wait()
         return None
+
+    def _suspend_if_behind(self, engine: Engine, is_overdue: bool) -> None:
+        """Only the end of the item lets it go on, so the reason shows until then."""
+        engine.suspend(engine.is_full or is_overdue)
+        if is_overdue and not self._is_wait_noted:
+            self._is_wait_noted = True
+            self._log.note(Wait("waiting to send its games, so selfplay is suspended: the worker's uploads are behind"))
 
     def _has_enough(self, engine: Engine) -> bool:
         return engine.games >= self._num_games
@@ -268,13 +284,12 @@ class ContinuousProgram(Program):
         self._stopper.stop(GRACE_DEFAULT_S if grace_s is None else grace_s)
 
     def _check_silence(self, engine: Engine) -> None:
-        """Nothing tells how long the first games take, so only a time limit or the cluster ends that wait."""
-        limit_s = max(SILENCE_S_MIN, SILENCE_FACTOR * engine.longest_silence_s)
-        if engine.first_games_s is not None and self._item.get("timeout_s") is None and engine.silence_s > limit_s:
-            error = (
-                f"selfplay has announced no games for {limit_s:,.0f} s, which is at least {SILENCE_FACTOR} times its "
-                "longest silence before; if it needs that long, give its stage a timeout_s"
-            )
+        """The time limits of its items do not end a hung engine, because each new model begins another item."""
+        timeout_s = self._item.get("timeout_s")
+        limit_s = timeout_s or silence_limit_s(None if engine.first_games_s is None else engine.longest_silence_s)
+        if engine.silence_s > limit_s:
+            fix = "raise its timeout_s" if timeout_s else "give its stage a timeout_s"
+            error = f"selfplay has announced no games for {limit_s:,.0f} s; if it needs that long, {fix}"
             self._hang = self._hang or AttemptFailure(error, True)
 
     def _fault_of(self, engine: Engine) -> AttemptFailure | None:

@@ -76,7 +76,7 @@ class Engine:
         self._current_model: str | None = None
         self._oldest_model: str | None = None
         self._has_warned = False
-        self._is_suspended = False
+        self._is_suspended = self._is_stopping = False
         prepare_process(self.context)
         for name in (ENGINE_OUT, ENGINE_MODELS, OUTBOX):
             (directory / name).mkdir(exist_ok=True)
@@ -142,6 +142,7 @@ class Engine:
             self._session.child.suspend(is_suspended)
 
     def terminate(self) -> None:
+        self._is_stopping = True
         self.suspend(False)
         if self._session is not None:
             self._session.terminate()
@@ -223,4 +224,6 @@ class Engine:
             self.longest_silence_s = max(self.longest_silence_s, self.silence_s)
             self.announced_s = self._loop.time()
             self.first_games_s = self.first_games_s or self.announced_s - self.started_s
+        if self.is_full and not self._is_stopping:
+            self.suspend(True)  # Also between two items, while the next one waits for its model.
         self.changed.set()
