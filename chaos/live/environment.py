@@ -6,6 +6,7 @@ An environment starts the processes, tells clients how to reach them, and provid
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -72,6 +73,8 @@ class Setup:
     """A planted bug (``chaos.mutants``)."""
     first_build: Path | None = None
     """A directory with the ``ringraft`` package that voters first run. After a restart they run the current build."""
+    needs_secret: bool = False
+    """Workers run users' code only with a cluster secret. An environment may also use one without this."""
 
     @property
     def voter_names(self) -> list[str]:
@@ -156,6 +159,14 @@ class Environment(Protocol):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
+
+
+def write_secret(path: Path) -> str:
+    """Create a cluster secret in a private file, and return it."""
+    secret = secrets.token_hex(32)
+    path.touch(0o600)
+    path.write_text(secret)
+    return secret
 
 
 def why_unsupported(environment: Environment, *needs: Ability) -> str:

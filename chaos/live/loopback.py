@@ -11,7 +11,7 @@ from types import TracebackType
 
 from chaos.live import clocks, tracer
 from chaos.live.clocks import Clock
-from chaos.live.environment import Ability, Setup, Unsupported
+from chaos.live.environment import Ability, Setup, Unsupported, write_secret
 from chaos.live.groups import Groups
 from chaos.live.network import Network
 from chaos.live.processes import NodeProcess, Nodes
@@ -93,11 +93,16 @@ class Loopback:
         if folder is None:
             folder = self._stack.enter_context(temporary_folder())
         fork_server = await self._stack.enter_async_context(ForkServer(setup.mutant))
+        settings = dict(setup.settings)
+        if setup.needs_secret:
+            self.token = write_secret(folder / "secret")
+            self.headers = {"Authorization": f"Bearer {self.token}"}
+            settings["auth.secret_file"] = str(folder / "secret")
         self._nodes = Nodes.plan(
             folder,
             setup.voters,
             fork_server,
-            setup.settings,
+            settings,
             workers=setup.workers,
             worker_settings=setup.worker_settings,
         )

@@ -7,7 +7,6 @@ that killed runs have left.
 from __future__ import annotations
 
 import os
-import secrets
 import signal
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
@@ -17,7 +16,7 @@ from types import TracebackType
 from chaos.live import clocks, namespaces, tracer, volume
 from chaos.live import groups as control_groups
 from chaos.live.clocks import Clock
-from chaos.live.environment import Ability, Setup, Unsupported
+from chaos.live.environment import Ability, Setup, Unsupported, write_secret
 from chaos.live.groups import Groups
 from chaos.live.loopback import pause
 from chaos.live.namespaces import own_namespace, set_namespace
@@ -124,8 +123,9 @@ class Netns:
         self._network = Network(names, can_degrade=Ability.LINK in setup.prepare)
         self._network.make()
         self._stack.callback(self._network.close)
+        self.token = write_secret(folder / "secret")  # Nodes need it to listen beyond 127.0.0.1.
         # TLS is off: it is not under test here, and it would hide the traffic.
-        settings = {"auth.secret_file": str(self._secret(folder)), "auth.insecure_transport": "true"}
+        settings = {"auth.secret_file": str(folder / "secret"), "auth.insecure_transport": "true"}
         addresses = {name: f"{self._network.address(name)}:{PORT}" for name in names}
         first = {}
         for name in names:
@@ -154,14 +154,6 @@ class Netns:
             self._volumes[name] = Volume(folder, name)
             self._stack.callback(self._volumes[name].unmount)
             self._volumes[name].make()
-
-    def _secret(self, folder: Path) -> Path:
-        """Create the cluster secret, which nodes need to listen beyond 127.0.0.1."""
-        self.token = secrets.token_hex(32)
-        path = folder / "secret"
-        path.touch(0o600)
-        path.write_text(self.token)
-        return path
 
     def _enter_client_namespace(self, network: Network) -> None:
         home = own_namespace()

@@ -9,7 +9,18 @@ from typing import Any
 
 MODES = ("raft", "bully", "hybrid")
 ENVIRONMENTS = ("loopback", "netns")
-WORKLOADS = ("queue", "zombies", "locks", "copies", "selfplay", "checkpoints", "store", "membership", "upgrade")
+WORKLOADS = (
+    "queue",
+    "zombies",
+    "locks",
+    "copies",
+    "selfplay",
+    "continuous",
+    "checkpoints",
+    "store",
+    "membership",
+    "upgrade",
+)
 FAULTS = ("kill", "partition", "pause", "clock", "disk")
 DURATION_S = 60.0
 

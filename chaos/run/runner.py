@@ -35,6 +35,7 @@ from chaos.run.final_reads import NotSettled, read_final_states, wait_drained, w
 from chaos.run.monitor import Monitor, UsageSample
 from chaos.run.outcome import FaultInterval, Outcome
 from chaos.run.plan import RunPlan
+from chaos.workloads import continuous
 from chaos.workloads.checkpoints import WORKER_SETTINGS, Checkpoints
 from chaos.workloads.context import HistoryRecorder, Workload, WorkloadContext
 from chaos.workloads.copies import Copies
@@ -109,6 +110,8 @@ class Runner:
         """Execute the run and return its outcome. Raises CannotRun before anything has started."""
         if "copies" in self.plan.workloads and not {"selfplay", "upgrade"}.isdisjoint(self.plan.workloads):
             raise CannotRun("the workload copies does not go with the workloads selfplay and upgrade")
+        if "continuous" in self.plan.workloads and not {"copies", "upgrade"}.isdisjoint(self.plan.workloads):
+            raise CannotRun("the workload continuous does not go with the workloads copies and upgrade")
         store = next((one for one in self._workloads if isinstance(one, FailingStore)), None)
         if store is None:
             return await self._run({})
@@ -157,12 +160,16 @@ class Runner:
             if not self.plan.build and not has_history():
                 raise CannotRun(f"the workload upgrade {NO_HISTORY}; or name a checkout of a release with --build")
             build = Path(self.plan.build) if self.plan.build else last_release(self._folder / "build")
-        workers = max(self.plan.workers, 2 if {"selfplay", "checkpoints", "store"} & set(self.plan.workloads) else 0)
+        has_programs = not {"selfplay", "continuous", "checkpoints", "store"}.isdisjoint(self.plan.workloads)
+        workers = max(self.plan.workers, 2 if has_programs else 0)
         # A short lease lets a dead worker's item be retried within the run.
         of_workers = {"worker.lease_s": "5", "worker.slots": "1", "raft.snapshot_entries": "50"}
         if {"checkpoints", "store"} & set(self.plan.workloads):
             of_workers |= WORKER_SETTINGS | {"worker.slots": "2"}
-        return Setup(self.plan.nodes, workers, settings, of_workers, mutant=self.plan.mutant, first_build=build)
+        if "continuous" in self.plan.workloads:
+            of_workers |= continuous.WORKER_SETTINGS
+        setup = Setup(self.plan.nodes, workers, settings, of_workers, mutant=self.plan.mutant, first_build=build)
+        return replace(setup, needs_secret="continuous" in self.plan.workloads)
 
     # The phases
 
@@ -373,6 +380,7 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
         "locks": lambda: Locks(rate_max=rate_max),
         "copies": lambda: Copies(rate_max),
         "selfplay": SelfPlay,
+        "continuous": continuous.Continuous,
         "checkpoints": Checkpoints,
         "store": FailingStore,
     }

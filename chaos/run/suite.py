@@ -14,7 +14,7 @@ from chaos.live.builds import has_history
 from chaos.live.object_store import find_weed
 from chaos.run.plan import MODES, RunPlan
 
-SUITE_RUNS, SUITE_S = 7, 60.0
+SUITE_RUNS, SUITE_S = 8, 60.0
 FIRST_SEED = 1000
 GRACE_S = 600.0
 """The time allowed for a run beyond its fault phase. Each later phase also has its own time-out."""
@@ -36,6 +36,7 @@ KINDS = (
     Kind(5, ("kill", "pause", "restart", "network", "clock"), ("queue", "zombies", "upgrade")),
     Kind(3, ("kill", "partition", "memory", "membership"), ("queue", "zombies", "locks")),
     Kind(3, ("overload",), ("queue", "zombies", "locks")),
+    Kind(3, ("kill", "partition", "worker"), ("queue", "continuous")),
 )
 
 
@@ -51,7 +52,7 @@ def plans(env: str, runs: int, duration_s: float) -> Iterator[RunPlan]:
         yield RunPlan(
             mode=MODES[(place + rounds) % len(MODES)],
             nodes=kind.nodes,
-            workers=2 if "selfplay" in kind.workloads else 0,
+            workers=2 if {"selfplay", "continuous"} & set(kind.workloads) else 0,
             faults=kind.faults,
             duration_s=duration_s,
             seed=FIRST_SEED + number,
