@@ -6,7 +6,7 @@ import { get, optional, queryString } from "../api.js";
 import { affected, applyToRows } from "../bulk.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
-import { bytes, cause, count, dateTime, duration, NONE, plural, someOf, words } from "../format.js";
+import { bytes, cause, count, dateTime, duration, NONE, plural, shortHash, someOf, words } from "../format.js";
 import { commandLine, loadInvocation } from "../invocation.js";
 import { metricPlots, scaleControls } from "../metrics.js";
 import "../output.js";
@@ -224,6 +224,7 @@ function detailsCard(item, attempts, invocation) {
       ["Command", line && h("code", line)],
       ["Request", invocation.request && h("code", invocation.request)],
       ["Program's seed", invocation.seed],
+      ...engineFacts(item.result),
       ["Node", nodeId && nodeLink(nodeId)],
       [
         "Gang",
@@ -248,6 +249,19 @@ function detailsCard(item, attempts, invocation) {
     ),
     canReproduce && h("div.footer", command(`ringraft work reproduce ${item.work_id}`)),
   );
+}
+
+/** What an item of continuous self-play says of its program. Other programs may use these keys in any form. */
+function engineFacts(result) {
+  const { engine, played_by: parts } = result ?? {};
+  if (typeof engine?.item !== "number") return [];
+  const player = (part) => (typeof part?.model === "string" ? shortHash(part.model) : "no model");
+  const games = Array.isArray(parts) ? parts.map((part) => `${plural(part?.games, "game")} by ${player(part)}`) : [];
+  return [
+    ["Program", `Continuous, in its item ${count(engine.item)}`],
+    ["Played", games.join(", ") || "No games"],
+    ["Stopped because", typeof engine.stopped === "string" && engine.stopped],
+  ];
 }
 
 /** Programs list their own artifacts, so an entry may have any form. */
