@@ -5,7 +5,7 @@ that items end, cannot divide these slots. Two rules do:
 
 - A loop's training or match takes one engine's slot. Further matches wait for that slot for as long as a stop would
   cost, and only then take another. Rating games take no other: once they fall behind, the next gate does. Matches
-  never take the slot of an engine beside which they fit.
+  never take the slot of an engine beside which they fit. The copy of one that seems to hang also takes a slot.
 - All other work *competes* by its weights, which give each competitor a fair number of slots. Its *need* is the slots
   that it lacks, plus its debt: what it has lacked over time, in *turns*. A free slot goes to the greatest need. An
   engine gives its slot up when another need exceeds its own by ``MOVE_AT``. So a whole slot too many moves at once,
@@ -26,6 +26,7 @@ from itertools import islice
 from statistics import fmean
 from typing import Final, NamedTuple
 
+from ringraft.scheduling import copies
 from ringraft.state.commands import Claim
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.claim import spare_of
@@ -144,6 +145,11 @@ class Slots:
                 continue
             if not self._can_wait(tables, shape, room.node_id, warm_up_ms, log_ms):
                 return _queue_of(class_of_shape(shape))
+        for hung in copies.hung_without_copy(tables, log_ms):
+            shape, key = hung.spec.shape, class_of_shape(hung.spec.shape)
+            is_served = key in self._claimed or (key in room.served and room.after_moves.fits(shape))
+            if not is_served and room.without_all.fits(shape) and copies.worker_to_clear(tables, hung) == room.node_id:
+                return Taker(key, label=f"a copy of {hung.spec.work_id}, which seems to hang")
 
         own = _name_of(tables, item)
         self._warm_ups_ms[own] = warm_up_ms
