@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.training import generations
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.records import GenerationRecord, LoopRecord, RunChange, TrainingTables
 from ringraft.state.training.trainers import in_flight
 
@@ -41,6 +42,14 @@ def changes_of(tables: TrainingTables, key: str) -> tuple[RunChange, ...]:
     """Return a run's newest changes, oldest first."""
     record = tables.run_changes.get(key)
     return () if record is None else record.changes
+
+
+def has_finished(tables: TrainingTables, key: str) -> bool:
+    """Return whether a run has no unfinished loop or campaign that would train with a change."""
+    if any(loop.key == key and not loop.has_ended for loop in tables.loops.values()):
+        return False
+    orders = (campaign.order for campaign in tables.campaigns.values() if not campaign.has_ended)
+    return not any(order.is_training and not order.loop and key_of(order) == key for order in orders)
 
 
 def differences_in(change: RunChange) -> list[Difference]:

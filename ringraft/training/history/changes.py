@@ -17,18 +17,22 @@ from ringraft.state.view import rfc3339
 
 
 def changes_view(tables: Tables, key: str) -> list[RunChange]:
-    """Return a run's recorded changes, oldest first."""
+    """Return a run's recorded changes, oldest first. Code that a finished run never trained with is no change."""
     rows: list[RunChange] = []
+    has_finished = changes.has_finished(tables, key)
     for change in changes.changes_of(tables, key):
         # A loop that leaves out ``generations``, as an endless one does, has changed nothing.
         differences = [one for one in changes.differences_in(change) if (one.name, one.new) != ("generations", None)]
         versions = change.versions
         if not differences and versions is None:
             continue
+        first = changes.first_with(tables, key, change)
+        if versions is not None and has_finished and first > generations.newest(tables, key):
+            continue
         rows.append(
             {
                 "at": rfc3339(change.wall_ms),
-                "generation": changes.first_with(tables, key, change),
+                "generation": first,
                 "by": change.by,
                 "loop": change.loop_id or None,
                 "settings": [{"name": one.name, "old": one.old, "new": one.new} for one in differences],

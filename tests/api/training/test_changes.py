@@ -65,3 +65,21 @@ async def test_many_changes_are_bounded_and_leave_the_audit_trail_to_administrat
     ]
     await run.post("/loop/set", id=loop, params={"width": "x" * change.CHANGES_BYTES_MAX})
     assert len(changes_view(run.tables, KEY)) == 1
+
+
+async def test_uploads_are_no_changes_of_a_finished_run_and_one_when_it_goes_on(run, add, monkeypatch):
+    monkeypatch.setattr(change, "CHANGES_MAX", 3)
+    loop = (await run.post("/loop/start", **TOY, **SIZES, generations=2, final_games=2))["id"]
+    await run.post("/loop/set", id=loop, params={"width": 2})
+    await add("while it runs")
+    await run.until(lambda _: False)
+    own = [(1, "params.width from 1 to 2"), (1, "the code from version 1 to 2")]
+    await add("taken back")
+    await run.post("/games/toy/restore", version=2)
+    assert len(run.tables.run_changes[KEY].changes) == len(own)
+    for number in range(3):
+        await add(f"afterwards {number}")
+        assert [(one["generation"], one["text"]) for one in changes_view(run.tables, KEY)] == own
+    await run.post("/loop/start", **TOY, keep_settings=True)
+    later = (3, "the code from version 2 to 6")
+    assert [(one["generation"], one["text"]) for one in changes_view(run.tables, KEY)] == [*own, later]

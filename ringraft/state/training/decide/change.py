@@ -17,6 +17,7 @@ from ringraft.state.training.changes import (
     Difference,
     changes_of,
     given_settings,
+    has_finished,
     named_params,
     stored_text,
 )
@@ -32,6 +33,7 @@ RUNS_MAX = 512
 """The most runs with a record. The one that has been unchanged longest makes room."""
 TRAININGS_MAX = 4
 """The most unfinished trainings that a change lists. A loop has one."""
+JOINED_UPLOADS_SINCE = 12
 
 Records = dict[RecordId, Any]
 
@@ -95,10 +97,23 @@ def _recorded(tables: TrainingTables, keys: Sequence[str], change: RunChange) ->
     return records | {("run_changes", key): None for _, key in others[:excess]}
 
 
-def _appended(tables: TrainingTables, key: str, change: RunChange) -> RunChangesRecord:
+def _appended(tables: TrainingTables, key: str, change: RunChange) -> RunChangesRecord | None:
     trainings = [item.spec.work_id for item in in_flight(tables, key) if item.spec.new.work_type == TRAINING]
     change = replace(change, newest=generations.newest(tables, key), trainings=tuple(trainings[:TRAININGS_MAX]))
-    kept = (*changes_of(tables, key), change)[-CHANGES_MAX:]
+    kept = _joined(tables, key, change)[-CHANGES_MAX:]
     while len(kept) > 1 and sum(len(one.settings) for one in kept) > CHANGES_BYTES_MAX:
         kept = kept[1:]
-    return RunChangesRecord(key, kept)
+    return RunChangesRecord(key, kept) if kept else None
+
+
+def _joined(tables: TrainingTables, key: str, change: RunChange) -> tuple[RunChange, ...]:
+    """Return a run's changes with a new one. All uploads since it finished are one, so they displace no real change."""
+    earlier = changes_of(tables, key)
+    if tables.version < JOINED_UPLOADS_SINCE or not earlier or not has_finished(tables, key):
+        return (*earlier, change)
+    last, loop = earlier[-1], newest_loop(tables, key)
+    is_unused = last.newest == change.newest and (loop is None or last.wall_ms >= loop.changed_wall_ms)
+    if not is_unused or last.versions is None or change.versions is None:
+        return (*earlier, change)
+    old, new = last.versions[0], change.versions[1]
+    return earlier[:-1] if old == new else (*earlier[:-1], replace(change, versions=(old, new)))
