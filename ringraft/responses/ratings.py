@@ -253,8 +253,15 @@ class MilestoneScore(TypedDict):
     points: NotRequired[MatchPoints]
 
 
-class Progress(TypedDict):
+class Cost(TypedDict):
+    dollars: float | None
+    unpriced_share: float
+
+
+class Progress(Cost):
     config: str
+    loop: str | None
+    item_hours: float
     best: str | None
     promoted_at: Time | None
     simulations: int | None
@@ -280,11 +287,6 @@ class CurvePoint(TypedDict):
     dollars: float | None
     mean_score: float | None
     points: NotRequired[MatchPoints]
-
-
-class Cost(TypedDict):
-    dollars: float | None
-    unpriced_share: float
 
 
 class RunSummary(Cost):
@@ -395,6 +397,14 @@ class Match(TypedDict):
     why: str | None
 
 
+class LossPoint(TypedDict):
+    generation: int
+    games: int | None
+    hours: float | None
+    dollars: float | None
+    value: float
+
+
 class Experiments(TypedDict):
     config: str
     anchor: str | None
@@ -404,5 +414,7 @@ class Experiments(TypedDict):
     verdict: ExperimentsVerdict
     groups: list[RunGroup]
     group_verdict: GroupVerdict | None
+    losses: list[str]
+    loss_curves: dict[str, list[LossPoint]]
     differences: Differences
     matches: list[Match]

@@ -12,11 +12,12 @@ from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of
 from ringraft.auth.principals import Role
 from ringraft.base.run_name import RUNS_COMPARED_MAX, without_seed
-from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer
+from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, String
 from ringraft.responses.ratings import Experiments
 from ringraft.state.tables import Tables
-from ringraft.training.history import comparison, groups
+from ringraft.training.history import comparison, groups, losses
 from ringraft.training.history.experiments import keys_of, name_of
+from ringraft.training.history.progress import NAME_CHARS_MAX
 
 RECENT: Final = 12
 """The experiments that are compared by default, besides their other seeds. More lines cannot be told apart."""
@@ -39,6 +40,7 @@ async def compare(call: Call) -> Experiments:
         entries.append(comparison.entry(tables, key, line, record, config, game, until))
     verdict = await asyncio.to_thread(comparison.rate, entries)
     run_groups, group_verdict = await asyncio.to_thread(groups.compare, entries, until)
+    loss_names, loss_curves = await asyncio.to_thread(losses.compare, entries, call.query.get("loss"))
     rows = [one.row for one in entries]
     return {
         "config": variant,
@@ -48,6 +50,8 @@ async def compare(call: Call) -> Experiments:
         "groups": run_groups,
         "group_verdict": group_verdict,
         "experiments": rows,
+        "losses": loss_names,
+        "loss_curves": loss_curves,
         "differences": comparison.differences(rows),
         "others": [name_of(key) for key in known if key not in keys],
         "matches": await matches.MATCHES.newest(call, variant),
@@ -89,6 +93,7 @@ def routes() -> list[Route]:
                                     f"{setups.WHAT} NAME also stands for NAME-seed1 and so on, if it is no run. "
                                     f"Default: the {RECENT} most recently active, with their other seeds.",
                                     refers=True),
+                     "loss": Field(String(NAME_CHARS_MAX), "Which of `losses` to give in `loss_curves`."),
                      "generation": Field(Integer(1, INTEGER_MAX), "Compare all groups after this generation.")},
               answers=[Answer(200, "The runs, sorted by name.", Experiments)]),
         *matches.routes(),

@@ -12,6 +12,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.records import ACTIVE, FAILED, CostRecord
 from ringraft.state.tables import Tables
 from ringraft.state.times import known_time
+from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
 from ringraft.training.history.comparison import HOUR_MS
@@ -97,8 +98,12 @@ def progress_view(
 ) -> Progress:
     record = tables.configs.get(key)
     baselines = [rating for rating in line.ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
+    loop, cost = newest_loop(tables, key), cost_of_run(tables, key)
     return {
         "config": key,
+        "loop": loop.loop_id if loop else None,
+        "item_hours": round((cost.priced_ms + cost.unpriced_ms) / HOUR_MS, 5),
+        **cost_view(cost),
         "best": line.best,
         "promoted_at": rfc3339(record.promoted_wall_ms if record and line.best else None),
         "simulations": line.simulations,

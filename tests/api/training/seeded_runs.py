@@ -21,6 +21,7 @@ class Lab(Author):
         super().__init__(api)
         self.directory = directory
         self.strengths = {}
+        self.losses = {}
 
     def strength_of(self, agent):
         runs = (key for (key, _), record in self.tables.generations.items() if record.model.hex() == agent)
@@ -37,6 +38,8 @@ class Lab(Author):
         body, config = await super().report(item), item["config"]
         if item["work_type"] == "evaluation":
             body["result"] = self.result_of(config["candidate"], config["opponent"], config["num_games"])
+        if item["work_type"] == "training":
+            body["result"] |= self.losses
         return body
 
     async def work(self):
