@@ -84,6 +84,7 @@ TIERS = {
         "pools/providers/test_slurm.py", "ops", "worker/games/test_check.py", "games/test_examples.py",
         "worker/games/test_check_trainer.py", "worker/test_frameworks.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
+        "dashboard/test_run_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",
         "training/builtin/test_learning.py", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",

@@ -77,7 +77,7 @@ class Training:
     ) -> Problem:
         notice = Notice("training", f"{self.key} {title}", tuple(f"{kind}:{self.key}:{one}" for one in keys))
         cause = f"{self.key} {title}: {cause}"
-        return Problem(kind, self.key, severity, cause, fix, page_of("training", self.key), since_ms, notice)
+        return Problem(kind, self.key, severity, cause, fix, page_of("run", self.key), since_ms, notice)
 
     def setting(self, name: str, value: int | str) -> str:
         """How to change a setting, given by its name in a loop."""

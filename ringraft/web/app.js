@@ -15,6 +15,7 @@ import * as item from "./pages/item.js";
 import * as machines from "./pages/machines.js";
 import * as overview from "./pages/overview.js";
 import * as plan from "./pages/plan.js";
+import * as run from "./pages/run.js";
 import * as training from "./pages/training.js";
 import * as work from "./pages/work.js";
 import { session } from "./session.js";
@@ -36,6 +37,7 @@ const PAGES = new Map(
     campaigns: [campaigns, "work"],
     item: [item, "work", 1],
     training: [training, "training"],
+    run: [run, "training", 1],
     generation: [generation, "training", 2],
     games: [games, "work", 1],
     plan: [plan, "training", 2],

@@ -18,7 +18,7 @@ export const isDeleted = (config) => REMAINS.test(config);
 export const trainingLink = (config) =>
   isDeleted(config)
     ? `${gameName(config.replace(REMAINS, ""))} (deleted)`
-    : h("a", { href: href(["training", config]) }, gameName(config));
+    : h("a", { href: href(["run", config]) }, gameName(config));
 const range = ({ first, last }) => (first === last ? `${first}` : `${first}–${last}`);
 const generationsIn = (ranges) =>
   `generation${ranges.length > 1 || ranges[0].first < ranges[0].last ? "s" : ""} ${ranges.map(range).join(", ")}`;
@@ -138,7 +138,7 @@ async function fork(config, generation, loop, title) {
   if (!(await confirm(`${title}?`, text, "Fork", h("label.beside", { key: newKey() }, "Its name", input)))) return null;
   const name = document.getElementById("fork-name").value.trim();
   const started = await write("loop/start", { ...settings, name, from: `${config}@${generation}` });
-  location.assign(href(["training", runKey(variantOf(config), name)]));
+  location.assign(href(["run", runKey(variantOf(config), name)]));
   return [`${started.id} has started.`, ...started.warnings.map((warning) => `Warning: ${warning}.`)].join(" ");
 }
 

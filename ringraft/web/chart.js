@@ -15,6 +15,8 @@ export const SERIES_COLORS = ["blue", "amber", "green", "violet", "cyan", "red"]
 const CURVE_COLORS = ["blue", "amber", "green", "violet", "cyan", "pink", "olive", "gray"];
 export const CURVES_MAX = 2 * CURVE_COLORS.length;
 const MARK_ROWS = 4;
+/** Up to this many, a band's line shows where it was measured. */
+const BAND_POINTS_MAX = 20;
 /** A click this near a point picks it. Elsewhere, a double click can still reset the zoom. */
 const PICK_PIXELS = 24;
 
@@ -36,7 +38,8 @@ export function overlay(curves) {
       for (const [index, value] of values.entries()) all[places.get(own[index])] = value;
       return all;
     };
-    return { ...curve, values: spread(curve.values), ...(curve.errors && { errors: spread(curve.errors) }) };
+    const { values, errors, ranges } = curve;
+    return { ...curve, values: spread(values), errors: errors && spread(errors), ranges: ranges && spread(ranges) };
   });
   return { x, series, isOverlay: true };
 }
@@ -46,6 +49,7 @@ export function overlay(curves) {
  * spec.x        ascending values: Unix seconds, or numbers that spec.xLabel names and spec.xFormat formats
  * spec.series   [{ label, values, color, isDashed, style, errors }]. The style is "line", "area", "bars", "dots",
  *               "marked", "band" (a line with its errors as a band) or "faint" (left out of legend and tooltip)
+ *               In place of `errors`, a band may have `ranges`, each [low, high]
  * spec.levels   [{ y, label, color }], drawn as horizontal lines
  * spec.marks    [{ x, label, color }], drawn as vertical lines
  * spec.onPick   gets the x of a point that is clicked, or chosen with the arrow keys and Enter
@@ -61,6 +65,13 @@ export function chart(spec) {
     h("data-chart", { spec, tabindex: 0, role: "img", "aria-label": spec.label, class: spec.size }),
     legend.length > 1 && h("div.legend", legend),
   );
+}
+
+/** The lower and the upper end of a value's error bar or band; null if it has none. */
+function endsOf({ values, errors, ranges }, index) {
+  if (ranges) return ranges[index];
+  const error = errors?.[index];
+  return values[index] !== null && Number.isFinite(error) ? [values[index] - error, values[index] + error] : null;
 }
 
 const isListed = (series) => series.style !== "faint";
@@ -236,11 +247,11 @@ class DataChart extends HTMLElement {
     const stroke = this.#color(color);
     const dots = { show: true, size: 7, fill: stroke };
     // A line through one point would be invisible.
-    const isLone = (plot, index) => plot.data[index].filter((value) => value !== null).length === 1;
-    const points = { show: isLone, size: 6, fill: stroke };
+    const countOf = (plot, index) => plot.data[index].filter((value) => value !== null).length;
+    const points = { show: (plot, index) => countOf(plot, index) === 1, size: 6, fill: stroke };
     const styles = {
       line: {},
-      band: {},
+      band: { points: { ...points, show: (plot, index) => countOf(plot, index) <= BAND_POINTS_MAX } },
       faint: { stroke: `${stroke}38`, width: 1, points: { show: false } },
       area: { fill: `${stroke}22` },
       bars: { paths: uPlot.paths.bars({ size: [0.75, 36] }), fill: stroke, width: 0, points: { show: false } },
@@ -263,9 +274,7 @@ class DataChart extends HTMLElement {
 
   #yRange(dataMin, dataMax) {
     const { series, levels = [], min, whole, isLog, fit = [dataMin, dataMax] } = this.#spec;
-    const ends = series.flatMap(({ values, errors }) =>
-      (errors ?? []).flatMap((error, i) => (values[i] === null ? [] : [values[i] - error, values[i] + error])),
-    );
+    const ends = series.flatMap((one) => one.values.flatMap((_, i) => endsOf(one, i) ?? []));
     const all = [...fit, ...ends, ...levels.map((level) => level.y)].filter(Number.isFinite);
     if (isLog) {
       const positive = all.filter((value) => value > 0);
@@ -319,15 +328,15 @@ class DataChart extends HTMLElement {
     ctx.restore();
   }
 
-  #drawBand(plot, { values, errors, color }) {
+  #drawBand(plot, series) {
     const { ctx, bbox } = plot;
-    const known = [...values.keys()].filter((i) => values[i] !== null && Number.isFinite(errors[i]));
-    const corner = (i, sign) =>
-      `${plot.valToPos(this.#spec.x[i], "x", true)} ${plot.valToPos(values[i] + sign * errors[i], "y", true)}`;
-    const corners = [...known.map((i) => corner(i, 1)), ...known.reverse().map((i) => corner(i, -1))];
+    const known = [...series.values.keys()].filter((i) => endsOf(series, i));
+    const corner = (i, end) =>
+      `${plot.valToPos(this.#spec.x[i], "x", true)} ${plot.valToPos(endsOf(series, i)[end], "y", true)}`;
+    const corners = [...known.map((i) => corner(i, 1)), ...known.reverse().map((i) => corner(i, 0))];
     ctx.save();
     ctx.clip(new Path2D(`M${bbox.left} ${bbox.top}h${bbox.width}v${bbox.height}h${-bbox.width}z`));
-    ctx.fillStyle = `${this.#color(color)}22`;
+    ctx.fillStyle = `${this.#color(series.color)}22`;
     ctx.fill(new Path2D(`M${corners.join("L")}z`));
     ctx.restore();
   }
@@ -337,9 +346,10 @@ class DataChart extends HTMLElement {
     const cap = 3 * uPlot.pxRatio;
     ctx.save();
     ctx.lineWidth = 1.5 * uPlot.pxRatio;
-    for (const { values, errors = [], color, style } of this.#spec.series) {
+    for (const series of this.#spec.series) {
+      const { values, errors = [], color, style } = series;
       if (style === "band") {
-        this.#drawBand(plot, { values, errors, color });
+        this.#drawBand(plot, series);
         continue;
       }
       ctx.strokeStyle = `${this.#color(color)}77`;

@@ -39,7 +39,7 @@ const why = (text) => (text ? `: ${text}` : "");
 const campaign = (data) => ["Campaign ", h("a", { href: href("campaigns") }, data.campaign_id)];
 const pool = (data) => ["Pool ", h("a", { href: href("machines") }, data.pool)];
 const loop = (data) => ["Loop ", h("a", { href: href(["plan", "loop", data.id]) }, data.id)];
-const game = (config) => h("a", { href: href(["training", config]) }, gameName(config));
+const game = (config) => h("a", { href: href(["run", config]) }, gameName(config));
 const kindOfWork = (data) => [data.work_type, data.config].filter(Boolean).join(" ");
 const assignments = (values) =>
   Object.entries(values)

@@ -1,18 +1,18 @@
-// Compares the experiments of one variant, from /training/experiments.
+// Compares the runs of one variant, from /training/experiments.
 
 import { roleButton, toast, write } from "./actions.js";
 import { href, hrefWith } from "./address.js";
-import { chart, curveLook, overlay, swatch } from "./chart.js";
+import { get, optional } from "./api.js";
+import { curveLook, swatch } from "./chart.js";
 import { h } from "./dom.js";
-import { compact, cost, count, duration, evenWins, NONE, number, percent, record, signed } from "./format.js";
+import { cost, count, duration, evenWins, NONE, number, percent, record, signed } from "./format.js";
 import { isRunning, planBadge } from "./plans.js";
+import { runCurves } from "./run_curves.js";
 import { session } from "./session.js";
-import { badge, card, choices, command, empty, muted, table, timeAgo } from "./widgets.js";
+import { badge, card, choices, muted, table, timeAgo, varying, withCode } from "./widgets.js";
 
 const UNNAMED = "-";
 const COMPARED_MAX = 48;
-/** With more experiments than this, bands would hide the lines. */
-const FEW_MAX = 4;
 const VALUE_CHARS_MAX = 60;
 const VERDICT_COLORS = {
   clear: "green",
@@ -22,66 +22,50 @@ const VERDICT_COLORS = {
   uneven: "amber",
   different_params: "amber",
 };
-const AXES = [
-  ["generation", "Generation"],
-  ["games", "Self-play games"],
-  ["hours", "Hours", number],
-  ["dollars", "Dollars", (dollars) => (dollars > 0 && dollars < 10 ? cost(dollars) : `$${compact(dollars)}`)],
-];
 
 const label = (name) => (name === UNNAMED ? "(no name)" : name);
 const allNames = ({ experiments, others }) => [...experiments.map((one) => one.name), ...others].sort();
 
-/** The cards of a comparison; null with fewer than two experiments. */
-export function comparisonCards(comparison) {
-  if (!comparison || allNames(comparison).length < 2) return null;
-  const { verdict, group_verdict: groupVerdict, anchor, matches } = comparison;
+/** Resolves to null if the variant has no run with a name. A name in the address may be that of a deleted run. */
+export async function loadComparison(config, { names, y }) {
+  const loss = /loss/i.test(y) && y;
+  const compare = (query) => optional(get("training/experiments", { config, ...query }));
+  const found = (names && (await compare({ names, loss }))) || (await compare({ loss }));
+  return found && allNames(found).some((name) => name !== UNNAMED) ? found : null;
+}
+
+export function comparisonCards(comparison, params) {
+  const { verdict, group_verdict: groupVerdict, groups = [] } = comparison;
   // A verdict on groups replaces that on the best models, which are the luckiest of their groups.
   const hasSeveralGroups = Boolean(groupVerdict) && groupVerdict.state !== "too_few";
   // An experiment keeps its colour when others are left out.
-  const names = allNames(comparison);
-  const groupNames = hasSeveralGroups ? comparison.groups.map((group) => group.name).sort() : [];
-  const look = (one) => curveLook(hasSeveralGroups ? groupNames.indexOf(one.group) : names.indexOf(one.name));
-  const experiments = comparison.experiments.map((one) => ({ ...one, ...look(one) }));
+  const names = groupVerdict ? groups.map((group) => group.name).sort() : allNames(comparison);
+  const experiments = comparison.experiments
+    .map((one) => ({ ...one, group: groupVerdict ? one.group : one.name }))
+    .map((one) => ({ ...one, label: label(one.group), ...curveLook(names.indexOf(one.group)) }));
   const top = experiments.find((one) => one.name === verdict.top);
-  // Intervals against the anchor would share its error, and so hide a clear difference.
-  const isMany = experiments.length > FEW_MAX;
-  const bands = isMany
-    ? ` Choose up to ${FEW_MAX} to see intervals.`
-    : top && ` Bands: 95% intervals relative to ${label(top.name)}, generation ${top.rated_generation}.`;
-  const scale = top?.is_anchored ? `Elo, with ${anchor} at 400.` : "Elo. No rating games reach the anchor.";
-  const entry = (one) =>
-    h("span", swatch(one), label(one.name), one.elo !== null && !one.is_anchored && " (unanchored)");
+  const isChosen = (name) => experiments.some((one) => one.name === name);
+  const matches = comparison.matches.filter((match) => match.names.every(isChosen));
+  const play = experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match");
   return [
+    allNames(comparison).length > 2 && picker(comparison),
     card(
-      "Runs",
-      { id: "experiments", aside: experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match") },
-      names.length > 2 && picker(comparison),
+      "Which is stronger?",
+      { id: "experiments", aside: play },
       groupVerdict && verdictLines("group-verdict", groupVerdict),
-      groupVerdict && h("div", { id: "groups" }, groupsTable(comparison.groups, experiments)),
-      !hasSeveralGroups && verdictLines("comparison", verdict),
-      top && h("div.legend", experiments.map(entry), h("span", scale, bands)),
-      h(
-        "div.plots.axes",
-        { class: isMany && "many" },
-        AXES.map((axis) => axisChart(experiments, axis)),
-      ),
+      !hasSeveralGroups && experiments.length > 1 && verdictLines("comparison", verdict),
+      runCurves(comparison, experiments, params),
     ),
-    h(
-      "div.grid.comparison",
-      { class: experiments.length > 2 ? "many" : matches.length > 0 && "two" },
-      card(null, { id: "side-by-side", flush: true }, sideBySide(comparison, experiments, top ?? experiments[0])),
-      matches.length > 0 && card("Matches", { id: "matches" }, h("ul.matches", matches.map(matchRow))),
-    ),
+    groupVerdict && card(null, { id: "groups", flush: true }, groupsTable(groups, experiments)),
+    card(null, { id: "side-by-side", flush: true }, runsTable(comparison, experiments, top ?? experiments[0])),
+    matches.length > 0 && card("Matches", { id: "matches" }, h("ul.matches", matches.map(matchRow))),
   ];
 }
 
 function verdictLines(id, { state, answer, detail, warning }) {
-  // The verdict's commands are between backticks.
-  const parts = detail.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
   return [
-    h("p", { id }, badge(answer, VERDICT_COLORS[state]), " ", parts),
-    warning && h("p", { id: `${id}-warning` }, muted(warning)),
+    h("p", { id }, badge(answer, VERDICT_COLORS[state]), " ", withCode(detail)),
+    warning && h("small", { id: `${id}-warning` }, warning),
   ];
 }
 
@@ -89,24 +73,19 @@ function verdictLines(id, { state, answer, detail, warning }) {
 function groupsTable(groups, experiments) {
   const isScore = groups[0].unit === "score";
   const format = isScore ? number : count;
-  const range = (estimate) =>
-    estimate
-      ? [h("b", format(estimate.value)), muted(` (${format(estimate.low)} to ${format(estimate.high)})`)]
-      : muted(NONE);
+  const title = groups[0].agent ? `Points ahead of ${groups[0].agent}` : `Mean ${isScore ? "score" : "Elo"}`;
   const name = (group) =>
     h("span.beside", swatch(experiments.find((one) => one.group === group.name)), label(group.name));
-  const differs = (group) =>
-    Object.entries(group.differs).map(([key, value]) => h("div", h("code", key), " ", valueText(value)));
+  const mean = (group) => (group.results.length === 1 ? h("b", format(group.results[0].value)) : range(group.mean, format));
+  const settings = [...new Set(groups.flatMap((group) => Object.keys(group.differs)))];
+  const columns = [
+    ["Behind", (group) => range(group.difference, format)],
+    ["Up to generation", (group) => group.generation ?? muted(NONE)],
+    ...settings.map((setting) => settingColumn(setting, (group) => group.differs)),
+  ];
   return table(
     "Groups of runs that differ only in their seed",
-    [
-      ["Group", name],
-      [isScore ? "Mean score" : "Mean Elo", (group) => range(group.mean)],
-      ["Behind", (group) => range(group.difference)],
-      ["Results", (group) => group.results.map(({ value }) => format(value)).join(" · ") || muted(NONE)],
-      ["Up to generation", (group) => group.generation ?? muted(NONE)],
-      ["Differs", differs],
-    ],
+    [["Group", name], [title, mean], ...varying(columns, groups)],
     groups,
   );
 }
@@ -119,31 +98,6 @@ function picker(comparison) {
     "chips",
     "Runs to compare",
     allNames(comparison).map((name) => [label(name), link(name), shown.includes(name)]),
-  );
-}
-
-function axisChart(experiments, [axis, unit, xFormat]) {
-  const longest = Math.max(0, ...experiments.map((one) => one.hours));
-  const [xLabel, factor] = axis === "hours" && longest > 0 && longest < 1 ? ["Minutes", 60] : [unit, 1];
-  const curves = experiments
-    .map((one) => ({ ...one, points: one.curve.filter((point) => point[axis] !== null) }))
-    .filter(({ points }) => points.length > 0)
-    .map(({ name, color, isDashed, points }) => ({
-      label: label(name),
-      color,
-      isDashed,
-      style: experiments.length > FEW_MAX ? "line" : "band",
-      x: points.map((point) => factor * point[axis]),
-      values: points.map((point) => point.elo),
-      errors: experiments.length > FEW_MAX ? undefined : points.map((point) => point.error_to_top ?? point.error),
-    }));
-  if (curves.length > 0)
-    return chart({ label: `Elo by ${xLabel.toLowerCase()}`, xLabel, xFormat, format: count, ...overlay(curves) });
-  if (axis === "dollars" && experiments.every((one) => one.dollars === null))
-    return empty("No prices", "To see dollars, start each worker with", command("--set node.cost_per_hour=0.40"));
-  return empty(
-    `No Elo by ${xLabel.toLowerCase()} yet`,
-    "It appears once a model that was trained here has rating games.",
   );
 }
 
@@ -170,70 +124,69 @@ function matchButton({ config, matches }, one, other, text) {
   return roleButton("submitter", isPlaying ? "Playing…" : text, start, props);
 }
 
-const interval = ({ value, low, high }) => [h("b", signed(value)), muted(` (${signed(low)} to ${signed(high)})`)];
+function range(estimate, format) {
+  if (!estimate) return muted(NONE);
+  const { value, low, high } = estimate;
+  return [h("b", format(value)), h("span.muted.wide", ` (${format(low)} to ${format(high)})`)];
+}
 
 function valueText(value) {
-  if (value === undefined) return muted(NONE);
   const text = typeof value === "string" ? value : JSON.stringify(value);
   return text.length > VALUE_CHARS_MAX ? h("span", { title: text }, `${text.slice(0, VALUE_CHARS_MAX)}…`) : text;
 }
 
+const settingColumn = (name, valuesOf) => [
+  h("code", name),
+  (row) => h("mark", Object.hasOwn(valuesOf(row), name) ? valueText(valuesOf(row)[name]) : NONE),
+];
+
 function eloCell(one) {
   if (one.elo === null) return muted("Not rated yet");
-  const note = one.is_anchored ? "" : ", unanchored";
-  return [
-    h("b", count(one.elo)),
-    muted(` ± ${count(one.error)}`),
-    h("small", `generation ${one.rated_generation}${note}`),
-  ];
+  return [h("b", count(one.elo)), muted(` ± ${count(one.error)}`, !one.is_anchored && ", unanchored")];
 }
 
 function costCell({ dollars, unpriced_share: unpriced }) {
-  if (dollars === null) return muted("No prices");
-  return [
-    cost(dollars),
-    unpriced > 0 && h("small", `${percent(Math.max(1, 100 * unpriced))} of its time had no price`),
-  ];
+  if (dollars === null) return muted(NONE);
+  const title = unpriced > 0 && `${percent(Math.max(1, 100 * unpriced))} of its time had no price`;
+  return h("span", { title }, title && "≥ ", cost(dollars));
 }
 
-/** A column for each experiment, the strongest first. Of the loops' settings, only those that differ are listed. */
-function sideBySide(comparison, experiments, top) {
-  const { differences } = comparison;
+/** A row for each run, the strongest first. If there is a table of groups, that has their settings. */
+function runsTable(comparison, experiments, top) {
+  const { differences, group_verdict: groupVerdict } = comparison;
   const behind = (one) =>
-    one.difference ? interval(one.difference) : muted(one === top || one.elo === null ? NONE : "Not comparable");
-  const loop = (one) => (one.loop ? h("a", { href: href(["plan", "loop", one.loop]) }, planBadge(one)) : muted(NONE));
-  const value = (part, name) => (one) => valueText(Object.hasOwn(one[part], name) ? one[part][name] : undefined);
-  const differing = (part) =>
-    differences[part].map((name) => [h("code", name), (one) => h("mark", value(part, name)(one))]);
-  const equal = [...new Set(experiments.flatMap((one) => Object.keys(one.params)))]
-    .filter((name) => !differences.params.includes(name))
-    .map((name) => [h("code.muted", name), (one) => muted(value("params", name)(one))]);
-  const rows = [
-    ["Estimated Elo", eloCell],
-    experiments.length > 2 && [`Against ${label(top.name)}`, behind],
-    experiments.length > 2 && ["", (one) => one !== top && matchButton(comparison, one, top, "Play a match")],
+    one.difference ? range(one.difference, signed) : muted(one === top || one.elo === null ? NONE : "Not comparable");
+  const differing = (part) => differences[part].map((name) => settingColumn(name, (one) => one[part]));
+  const versions = new Set(experiments.map((one) => one.versions?.join()).filter(Boolean));
+  const play = (one) => one !== top && matchButton(comparison, one, top, `Play ${label(top.name)}`);
+  const hasPoints = experiments.some((one) => one.points);
+  const isRanked = experiments.length > 2 && !groupVerdict && !hasPoints;
+  const columns = [
+    ["Of generation", (one) => one.rated_generation ?? muted(NONE)],
+    isRanked && [`Against ${label(top.name)}`, behind],
+    ["Loop", (one) => (one.loop ? planBadge(one) : muted(NONE))],
+    ["Generations", (one) => count(one.generations)],
+    ["Self-play games", (one) => count(one.games), "wide"],
+    ["Running time", (one) => (one.hours > 0 ? duration(3600 * one.hours) : muted(NONE)), "wide"],
     ["Cost", costCell],
-    ["Running time", (one) => (one.hours > 0 ? duration(3600 * one.hours) : muted(NONE))],
-    ["Self-play games", (one) => count(one.games)],
-    ["Generations", (one) => h("div.beside", count(one.generations), one.loop && loop(one))],
-    ...differing("params"),
-    ...differing("settings"),
-    new Set(experiments.map((one) => one.versions?.join()).filter(Boolean)).size > 1 && [
-      "Version of the code",
-      (one) => h("mark", one.versions.join(", ") || NONE),
-    ],
-    new Set(experiments.map((one) => one.simulations)).size > 1 && [
-      "Rated with",
-      (one) => h("mark", one.simulations === null ? NONE : `${count(one.simulations)} simulations`),
-    ],
-    ...equal,
+    ...(groupVerdict ? [] : [...differing("params"), ...differing("settings")]),
+    !groupVerdict && versions.size > 1 && ["Version of the code", (one) => h("mark", one.versions.join(", ") || NONE)],
+    ["Rated with", (one) => h("mark", one.simulations === null ? NONE : `${count(one.simulations)} simulations`)],
+    experiments.length > 2 && ["", play, "number"],
   ];
-  const ranked = experiments.toSorted((a, b) => b.is_anchored - a.is_anchored || (b.elo ?? -1e9) - (a.elo ?? -1e9));
-  const head = (one) => h("a.beside", { href: href(["training", one.config]) }, swatch(one), label(one.name));
+  const strengths = [
+    hasPoints && [`Points ahead of ${comparison.anchor}`, (one) => range(one.points?.lead, number)],
+    ["Estimated Elo", eloCell, hasPoints && "wide"],
+  ];
+  const rank = (one) => [one === top, hasPoints ? one.points?.lead.value : one.is_anchored, one.elo];
+  const lead = (a, b) => rank(a).map((value, index) => (value ?? -1e9) - (rank(b)[index] ?? -1e9));
+  const ranked = experiments.toSorted((a, b) => lead(b, a).find(Boolean) ?? 0);
+  const link = (one) => h("a.beside", { href: href(["run", one.config]) }, swatch(one), h("b", label(one.name)));
   return table(
-    "Runs side by side",
-    [["", ([name]) => name], ...ranked.map((one) => [head(one), ([, cell]) => cell(one)])],
-    rows.filter(Boolean),
+    "Runs",
+    [["Run", link], ...strengths, ...varying(columns, ranked)],
+    ranked,
+    (one) => one.name,
   );
 }
 

@@ -27,6 +27,7 @@ let listed = { plans: [], atMs: -Infinity };
 
 export const isRunning = (plan) => !["done", "failed", "cancelled"].includes(plan.state);
 
+export const isMatch = ({ id }) => id.startsWith("match-");
 export const isCheck = (id) => /^loop-[0-9a-f]{12}\.g\d+\.check$/.test(id);
 const decisionsOf = (id) => (isCheck(id) ? CHECK_DECISIONS : TEST_DECISIONS);
 
@@ -35,7 +36,7 @@ export function kindName({ kind, id }) {
   if (kind !== "gauntlet" || id.startsWith("gauntlet-")) return PLAN_KINDS[kind];
   if (isCheck(id)) return "Collapse check";
   if (/^loop-.*\.rise$/.test(id)) return "Rise check";
-  return id.startsWith("match-") ? "Match" : "Gate";
+  return isMatch({ id }) ? "Match" : "Gate";
 }
 
 export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);

@@ -29,6 +29,8 @@ import { card, meter, muted, table } from "./widgets.js";
 
 /** @param {{ items: Run[], others: string[] }} runs */
 export function allRunsCard({ items, others }) {
+  const isBusy = items.some((run) => run.share !== null);
+  const hasPrices = items.some((run) => run.dollars !== null);
   /** @type {[unknown, (run: Run) => unknown, string?][]} */
   const columns = [
     ["Run", (run) => nameCell(run, items)],
@@ -36,19 +38,25 @@ export function allRunsCard({ items, others }) {
     ["Generations", (run) => count(run.generations), "number wide"],
     ["Stronger?", (run) => verdictBadge(run.verdict)],
     ["Elo", eloCell, "number"],
-    ["Share now", shareCell, "number wide"],
+    isBusy && ["Share now", shareCell, "number wide"],
     ["Time so far", (run) => timeCell(run, items), "number wide"],
-    [["Cost", h("small.narrow", "Share")], (run) => [costCell(run), h("small.narrow", shareText(run))], "number"],
+    isBusy && !hasPrices && [h("small.narrow", "Share"), (run) => h("small.narrow", shareText(run)), "number"],
+    hasPrices && [
+      ["Cost", isBusy && h("small.narrow", "Share")],
+      (run) => [costCell(run), isBusy && h("small.narrow", shareText(run))],
+      "number",
+    ],
   ];
-  const note = "Each variant has its own Elo scale. The share is of the items that are running now.";
+  const notes = [
+    new Set(items.map((run) => variantOf(run.config))).size > 1 && "Each variant has its own Elo scale. ",
+    isBusy && "The share is of the items that are running now. ",
+    others.length > 0 && `The list above has ${plural(others.length, "older run")} more.`,
+  ];
   return card(
     null,
     { id: "all-runs", flush: true },
     table("All runs", columns, items, (/** @type {Run} */ run) => run.config),
-    h(
-      "div.footer",
-      muted(note, others.length > 0 && ` The list above has ${plural(others.length, "older run")} more.`),
-    ),
+    notes.some(Boolean) && h("div.footer", muted(notes)),
   );
 }
 

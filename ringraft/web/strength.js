@@ -5,12 +5,13 @@ import { chart, curveLook, CURVES_MAX, overlay } from "./chart.js";
 import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
 import { count, duration, eloParts, isOneBound, meanParts, number, percent, plural } from "./format.js";
-import { badge, card, notice } from "./widgets.js";
+import { badge, card, notice, withCode } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
 const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
 const UNEVEN = "Uneven matches";
 const AGE_NOTICED_S = 120;
+const PROBLEMS_S = 3;
 
 const isRated = (model) => model.elo !== null;
 
@@ -27,7 +28,10 @@ export function ancestry(model, models) {
   return [...line];
 }
 
-/** The server's verdict on whether the model is improving: { color, answer, headline, detail }. A gain adds `range`. */
+/**
+ * The server's verdict on whether the model is improving. A gain has a `range`.
+ * @returns {{ color: string, answer: string, headline: string, detail: string, range?: string }}
+ */
 export function strengthVerdict(progress) {
   const { models, games } = progress;
   // A node that forwards the request to a voter of an earlier release gets no verdict.
@@ -69,11 +73,11 @@ export const ageNotice = ({ ratings_age_s: ageS }) =>
 
 export function verdictLine({ answer, color, headline, range, detail }) {
   const gain = range !== undefined && [h("b", headline), `${range}. `];
-  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, detail);
+  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, withCode(detail));
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */
-export function eloChart(progress, { size, withBaselines = false, marks = [] } = {}) {
+export function eloChart(progress, { size = "", withBaselines = false, marks = [] } = {}) {
   const models = progress.models.filter(isRated);
   if (models.length === 0) return null;
   const line = new Set(ancestry(bestModel(progress), progress.models));
@@ -215,8 +219,9 @@ export function useFigures(use) {
   ];
 }
 
-/** The leader's problems with a variant or an experiment. */
-export const loadProblems = async (subject) => (await optional(get("problems", { subject })))?.items ?? [];
+/** The leader's problems with a run or a loop; null if it does not answer. */
+export const loadProblems = async (subject) =>
+  (await optional(get("problems", { subject, timeout_s: PROBLEMS_S })))?.items ?? null;
 
 export const problemNotices = (problems) =>
   problems.map(({ severity, cause, fix }) => notice(severity === "error" ? "red" : "amber", `${cause}; ${fix}`));

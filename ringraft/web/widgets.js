@@ -28,6 +28,15 @@ export const nodeLink = (id) => (id ? h("a", { href: href("machines", { node: id
 export const moreLink = (text, target) => h("a.more", { href: target }, text);
 export const command = (text) => h("code.command", text);
 
+/** A sentence of the server, whose commands are between backticks. */
+export const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+
+/** The way from the Training page to this one. */
+export function crumbs(...steps) {
+  const further = steps.filter(Boolean).map((step) => [" / ", step]);
+  return h("nav.crumbs", { "aria-label": "Breadcrumbs" }, h("a", { href: href("training") }, "Training"), further);
+}
+
 export function timeAgo(time) {
   // A time on the first day of 1970 was counted up from 0, which stands for none.
   if (!time || time.startsWith("1970-01-01")) return muted(NONE);
@@ -95,6 +104,10 @@ export function table(label, columns, rows, keyOf) {
     h("table", h("thead", h("tr", head)), h("tbody", body)),
   );
 }
+
+/** The columns of a table without those that are the same in all rows. */
+export const varying = (columns, rows) =>
+  columns.filter((column) => column && new Set(rows.map((row) => JSON.stringify(column[1](row)))).size > 1);
 
 export function pager(params, size, total) {
   const page = pageNumber(params);

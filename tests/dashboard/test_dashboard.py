@@ -18,7 +18,6 @@ from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import experiments
 from tests.api.training.played_run import play_run
-from tests.api.training.seeded_runs import open_lab
 from tests.breadth import by_tier
 from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
@@ -123,9 +122,10 @@ async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, c
     )
     pages = {
         "overview": "4 items failed", "work": "Group of 6", "failures": HOSTILE, "campaigns": "of 100,000 games",
-        "item/sweep-5": HOSTILE, "item/report": "Depends on", "item/stuck": "Why it waits", "training": "Stronger?",
+        "item/sweep-5": HOSTILE, "item/report": "Depends on", "item/stuck": "Why it waits", "training": "tronger?",
         f"plan/gauntlet/{gauntlet}": "Sequential test", "machines": "H100", "cluster": "became the leader in term",
-        f"plan/tournament/{tournament}": "Standings", "files": "Copies wanted", "training/hex5_2p": "Passed",
+        f"plan/tournament/{tournament}": "Standings", "files": "Copies wanted", "training/hex5_2p": "Policy loss",
+        "run/hex5_2p?tab=matches": "Passed", "run/hex5_2p?tab=data": "Games per hour", "run/hex5_2p?page=1": "Scratch",
     }  # fmt: skip
     await sign_in(page, cluster.nodes["n2"].url, "#/files")
     backgrounds = set()
@@ -184,14 +184,17 @@ async def test_an_item_shows_live_output_metrics_and_artifacts(page, cluster, tm
 
 async def test_training_shows_lineage_losses_and_the_sequential_test(page, cluster, tmp_path):
     await sign_in(page, cluster.nodes["n3"].url, "#/training/hex5_2p")
+    assert await page.column(".loss h2") == ["Policy loss", "Value loss"]
+    await page.until("document.querySelectorAll('canvas').length === 3")
+    await page.click(".tabs a[href$=models]")
+    await page.shows("#models", "Scratch")
     parents = ["Generation 5", "Generation 4", "Generation 2", "Generation 2", "Generation 1", "Scratch"]
     assert await page.column("#models tbody td:nth-child(3)") == parents
     assert await page.column("#models .badge") == ["Best", *["Ancestor"] * 4]
-    assert await page.column(".loss h2") == ["Policy loss", "Value loss"]
+    await page.go("#/run/hex5_2p?tab=matches")
     test = await page.evaluate("document.querySelector('.gauntlet data-chart').ariaLabel")
     assert test.startswith("Sequential test") and "45 / 0 / 15" in await page.text(".gauntlet")
-    await page.until("document.querySelectorAll('canvas').length === 5")
-    assert await downloaded(page, "#summary button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
+    assert await downloaded(page, ".heading button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
     await page.go("#/cluster")
     await page.shows("#events", f"Model {MODELS[5][:8]} became the best of hex5.")
 
@@ -381,10 +384,11 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
             loop = await ok(ask.post("/loop/start", {"board_type": "hex5", "name": name, "endless": True, **labels}))
             await ok(ask.post("/loop/cancel", {"id": loop["id"]}))
         await page.open(node.url + "/#/training")
+        await page.click("#all-runs a[href='#/training/hex5_2p']")
         await page.shows("#comparison", "Not confirmed")
-        assert "node.cost_per_hour" in await page.text("#experiments") and "$" not in await page.text(".page")
-        assert await page.evaluate("document.querySelectorAll('#experiments canvas').length") == 3
-        assert await page.evaluate("document.querySelector('#experiments').innerHTML.includes('Elo by minutes')")
+        assert "$" not in (text := await page.text(".page")) and "Dollars" not in text and "Cost" not in text
+        await page.click("[aria-label=Axis] a[href$=games]")
+        await page.until("document.querySelector('data-chart')?.ariaLabel === 'Elo by self-play games'")
         assert [HOSTILE[:4] in text for text in await page.column("#side-by-side mark")] == [False, True]
         await page.click("[data-match]")
         await page.shows("[data-match]", "Playing")
@@ -394,21 +398,9 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
         await page.shows("#matches", "wide is stronger")
         await page.width(390)
         await page.until(f"{TOO_WIDE}.length === 0")
-        await page.click("#side-by-side th a")
+        await page.click("#side-by-side td a")
+        await page.click(".tabs a[href$=data]")
         await page.shows("#dataset", "10 in the window")
-
-
-async def test_groups_of_seeds_have_their_means_and_the_verdict(page, tmp_path):
-    async with open_lab(tmp_path) as lab:
-        await lab.train_seeds("fast", (730, 706, 665), params={"rate": 9})
-        await lab.train_seeds("slow", (626, 585, 526))
-        await page.open(lab.api.node.url + "/#/training/toy_2p")
-        await page.shows("#group-verdict", "fast is rated higher")
-        await page.shows("#groups", "579 (454 to 704)")
-        assert await page.evaluate("document.querySelector('#comparison') === null")
-        await page.screenshot(tmp_path / "groups.png")
-        await page.width(390)
-        await page.until(f"{TOO_WIDE}.length === 0")
 
 
 async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_path):
@@ -423,7 +415,7 @@ async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_pa
             await experiments.games(ask, f"{model}@8", "random", wins := (22, 30, 24, 12)[number], 40 - wins)
         await ok(ask.post("/loop/start", {"board_type": "hex5", "endless": True, "num_games": 77}))
         await ok(ask.post("/datasets/hex5/exclude", {"file": MODELS[0][::-1], "why": HOSTILE}))
-        await page.open(node.url + "/#/training/hex5_2p")
+        await page.open(node.url + "/#/run/hex5_2p?tab=models")
         await page.click("[aria-label='Roll back to generation 2']")
         await page.shows("#effects", "the games of generations 3–4")
         assert await page.unlabelled_controls() == []
@@ -431,19 +423,25 @@ async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_pa
         assert (await ok(ask.get("/models/hex5")))["generation"] == 4
         await page.click("#dialog-yes")
         await page.shows("#branches", "From 4 to 2")
-        await page.shows("#exclusions", "20 games in 2 files")
         assert await page.column("#models .badge") == ["Abandoned", "Abandoned", "Best", "Ancestor"]
+        await page.go("#/run/hex5_2p?tab=data")
+        await page.shows("#exclusions", "20 games in 2 files")
         assert HOSTILE[:20] in await page.text("#exclusions")
 
+        await page.go("#/run/hex5_2p?tab=models")
         await page.click("#toast button")
         await page.click("[aria-label='Fork generation 4']")
         await page.until("document.activeElement.id === 'fork-name'")
         await page.type("#fork-name", "again")
         await page.click("#dialog-yes")
+        await page.shows("h1", "hex5: again")
+        await page.click(".tabs a[href$=models]")
         await page.shows("#branches", "Forked from")
         assert (await ok(ask.get("/loop/status?id=again")))["settings"] == {"num_games": 77}
         assert (await ok(ask.get("/datasets/hex5:again")))["excluded"]["games"] == 10
         await page.click("#branches a")
+        await page.until("location.hash === '#/run/hex5_2p'")
+        await page.click(".tabs a[href$=models]")
         await page.shows("#branches", "hex5: again at generation 4")
         await page.screenshot(tmp_path / "branches.png")
         await page.width(390)

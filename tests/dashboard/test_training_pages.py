@@ -116,7 +116,7 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
     await page.go("#/training")
     await page.shows("#all-runs .badge.red", "Collapsed")
     [check] = [plan["id"] for plan in (await run.get("/gauntlet/list"))["items"] if plan["id"].endswith(".check")]
-    for path, card in ((f"training/{KEY}", f"[id='{check}']"), (f"plan/gauntlet/{check}", ".page")):
+    for path, card in ((f"run/{KEY}?tab=matches", f"[id='{check}']"), (f"plan/gauntlet/{check}", ".page")):
         await page.go(f"#/{path}")
         await page.shows(card, "Collapse check")
         assert set(await page.column(f"{card} .badge")) == set(await page.column(f"{card} .badge.red")) == {"Collapsed"}
@@ -137,7 +137,7 @@ async def test_the_matrix_groups_a_long_run_and_opens_a_group(run, page, tmp_pat
         for distance, wins in ((1, 30), (3, 22), (6, 4)):
             opponent = models[number - distance] if distance <= number else "random"
             await run.post("/elo/result", **HEX, candidate=model, opponent=opponent, wins=wins, losses=40 - wins)
-    await page.go("#/training/hex5_2p")
+    await page.go("#/run/hex5_2p?tab=matches")
     await page.shows("#matrix", "21–22")
     async for _ in each_look(page, tmp_path / "matrix"):
         assert len(await boxes(page, "#matrix tbody tr")) == 11

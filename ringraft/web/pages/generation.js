@@ -1,7 +1,7 @@
 // @ts-check
 // Generation: one model with its games, rating, statistics and settings.
 
-import { href, setParams } from "../address.js";
+import { setParams } from "../address.js";
 import { get, optional } from "../api.js";
 import { isDeleted, trainingLink } from "../branches.js";
 import { generationHref } from "../curves.js";
@@ -13,6 +13,7 @@ import {
   badge,
   card,
   command,
+  crumbs,
   empty,
   facts,
   figures,
@@ -107,13 +108,7 @@ export function view(loaded, { path: [, config, given], params }) {
   return [
     h(
       "div",
-      h(
-        "nav.crumbs",
-        { "aria-label": "Breadcrumbs" },
-        h("a", { href: href("training") }, "Training"),
-        " / ",
-        trainingLink(config),
-      ),
+      crumbs(trainingLink(config)),
       heading([`Generation ${generation}`, badges], step("Previous", previous), step("Next", next)),
     ),
     details?.changes.map((change) => notice("violet", `Changed for this generation: ${change.text}`)),

@@ -143,7 +143,7 @@ function strengthAnswer({ configs, progress }) {
   return {
     ...answer,
     verdict: strengthVerdict(progress),
-    target: href(["training", progress.config]),
+    target: href(["run", progress.config]),
     beside: games.length > 1 ? selectParam("Game", "game", progress.config, games) : muted(gameName(progress.config)),
     content:
       eloChart(progress, { size: "fill" }) ?? empty("No ratings yet", "The Elo curve starts with the first match."),

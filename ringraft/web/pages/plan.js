@@ -3,6 +3,7 @@
 import { actionButton } from "../actions.js";
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
+import { trainingLink } from "../branches.js";
 import { chart } from "../chart.js";
 import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
@@ -14,7 +15,6 @@ import {
   duration,
   eloParts,
   evenWins,
-  gameName,
   NONE,
   number,
   percent,
@@ -40,7 +40,7 @@ import {
   withGivenNames,
 } from "../plans.js";
 import { loadProblems, problemNotices, strengthVerdict, useFigures, verdictLine } from "../strength.js";
-import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
+import { badge, card, crumbs, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
 
 const VIEWS = { loop, gauntlet, tournament, cmaes };
 
@@ -62,7 +62,7 @@ async function withModels(report) {
   return { ...named, models: progress?.models };
 }
 
-/** Add the verdict on a loop's variant or experiment and its problems, which the Training page shows too. */
+/** Add the verdict on a loop's variant or experiment and its problems, which the run's page shows too. */
 async function withVerdict(report) {
   const { config, history, state } = report;
   if (!config) return report;
@@ -90,13 +90,7 @@ export function view(report, { path: [, kind, id] }) {
   return [
     h(
       "div",
-      h(
-        "nav.crumbs",
-        { "aria-label": "Breadcrumbs" },
-        training,
-        ` / ${kindName({ kind, id: report.id })}`,
-        report.board_type && [" of ", h("a", { href: href(["training", config]) }, gameName(config))],
-      ),
+      crumbs([kindName({ kind, id: report.id }), report.board_type && [" of ", trainingLink(config)]]),
       h(
         "div.heading",
         h("h1", h("span.id", report.id), planBadge(report)),
