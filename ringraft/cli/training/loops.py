@@ -202,7 +202,8 @@ def _on_one_screen(report: Report) -> Report:
     """Return a status without its details, and with as many of the newest generations as fit."""
     shown = {name: value for name, value in _shown(report).items() if value and name not in DETAILS}
     history = shown.pop("history", [])
-    shown["more"] = "-o wide has every generation, the settings and the run time"
+    league = "the league, " if report.get("league") else ""
+    shown["more"] = f"-o wide has all generations, {league}settings and run time"
     indent, columns = max(map(len, shown)) + 2, stdout_console().width
     lines = [line for text in shown.values() for line in str(text).splitlines()]
     spare = SCREEN_LINES - TABLE_FRAME_LINES - sum(math.ceil((indent + len(line)) / columns) for line in lines)

@@ -154,6 +154,7 @@ async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
     ("kind", "body", "expected"),
     [
         ("loop", {"board_type": "mnie"}, "did you mean 'mine'"),
+        ("loop", {"board_type": "mine", "parallel_games": 4}, "under selfplay or match in game.yaml"),
         ("loop", {"board_type": "kuhn_poker"}, "it has hidden information"),
         ("loop", {"board_type": "mine", "num_players": 4}, "mine is for 2 players"),
         ("loop", {"board_type": "mine", "epochs": 4}, "use params for mine"),
