@@ -202,7 +202,8 @@ def measure_peer(peer: str, options: argparse.Namespace) -> dict[str, Any]:
         try:
             output, errors = process.communicate(timeout=options.peer_limit_s)
         except subprocess.TimeoutExpired:
-            for each in (*psutil.Process(process.pid).children(recursive=True), process):
+            driver = psutil.Process(process.pid)
+            for each in (*driver.children(recursive=True), driver):
                 with suppress(psutil.NoSuchProcess):
                     each.kill()
             raise
