@@ -1,20 +1,25 @@
-"""Continuous self-play at its limits: slow transfers, hangs, and a trial."""
+"""Continuous self-play at its limits: slow transfers, hangs, another user, a trial, and Slurm's time limit."""
 
 import hashlib
 import itertools
 import json
+import os
 import subprocess
 import sys
-from contextlib import closing
+import tempfile
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import psutil
 import pytest
+import yaml
 
 from ringraft.base import bundle
 from tests import forking
 from tests.integration.engine_worker import SILENCE_S
 from tests.integration.loops import SECRET, SECURED
 from tests.integration.test_continuous import NEVER_TRAINS, Engines
+from tests.pools.providers.slurm_site import slurm_site
 from tests.run.test_trial import PROGRAM as TRIAL
 from tests.waiting import eventually
 
@@ -24,11 +29,17 @@ NEVER_PLAYS = ["sh", "-c", "sleep 1000", "{models_dir}", "{out}"]
 LARGE_FILE = """Path(out, "large.sgf").write_bytes(bytes(200_000)); print('{"file": "large.sgf"}')"""
 
 
-@pytest.fixture
-def go(tmp_path):
-    with closing(Engines(tmp_path, voters=1, environment=SECURED)) as cluster:
+@contextmanager
+def started(directory, environment=None):
+    with closing(Engines(directory, voters=1, environment=SECURED | (environment or {}))) as cluster:
         cluster.headers = {"Authorization": f"Bearer {SECRET}"}
         yield cluster.start()
+
+
+@pytest.fixture
+def go(tmp_path):
+    with started(tmp_path) as cluster:
+        yield cluster
 
 
 def limited_player(go):
@@ -90,8 +101,9 @@ def test_a_hang_is_noticed_without_a_time_limit_and_the_games_before_it_are_kept
     eventually(lambda: go.games() > 2)  # Another engine has begun.
 
 
-def test_new_models_do_not_hide_a_hang(go):
-    go.add_engine(command=NEVER_PLAYS, max_attempts=1)
+@pytest.mark.parametrize("limit", [{}, {"timeout_s": SILENCE_S}], ids=["first games", "time limit"])
+def test_new_models_do_not_hide_a_hang(go, limit):
+    go.add_engine(command=NEVER_PLAYS, max_attempts=1, **limit)
     limited_player(go)
     go.loop("go", *NEVER_TRAINS)
     numbers = itertools.count(1)
@@ -99,7 +111,34 @@ def test_new_models_do_not_hide_a_hang(go):
     assert f"{SILENCE_S} s" in failed["error"]
 
 
-def test_a_trial_measures_an_engine(go):
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
+def test_an_engine_runs_as_the_workers_user():
+    script = """
+        for number in $(seq 10000); do
+            echo "$(id -un) $$ $number $(cat "$1"/*/*)" > "$2/$number.games"
+            echo "{\\"file\\": \\"$number.games\\"}"
+            sleep 0.2
+        done"""
+    with tempfile.TemporaryDirectory() as name, started(Path(name)) as go:
+        go.directory.chmod(0o711)
+        (go.directory / "go").mkdir()
+        (go.directory / "go" / "play.sh").write_text(script)
+        go.add_engine(command=["sh", "play.sh", "{models_dir}", "{out}"])
+        go.player("w1", "worker.user=nobody")
+        loop = go.loop("go", *NEVER_TRAINS)
+        go.await_reports(1)
+        promote(go, 1)
+        eventually(lambda: sum(bool(item["config"].get("model")) for item in go.items("COMPLETED")) >= 3)
+        go.cli("loop", "pause", loop)
+        eventually(lambda: not list((go.directory / "w1" / "runs").glob("engine-*")))
+        go.cli("dataset", "export", "go", "--to", str(export := go.directory / "export"))
+        listed = [json.loads(line) for line in (export / "items.jsonl").read_text().splitlines()]
+        played = [(export / file).read_text().split() for row in listed for file in row["files"]]
+        assert len({(user, pid) for user, pid, *_ in played}) == 1 and played[0][0] == "nobody"
+        assert any(words[3:] == ["1", "by", "hand"] for words in played)
+
+
+def test_a_trial_measures_an_engine_and_a_failed_item_is_reproduced(go):
     game = go.add_engine()
     bundle.pack(game, go.directory / "game.tar")
     command = [sys.executable, "-c", TRIAL, go.directory]
@@ -107,4 +146,33 @@ def test_a_trial_measures_an_engine(go):
     result = json.loads(output.splitlines()[-1])
     assert {step["state"] for step in result["steps"]} == {"ok"}
     assert 0 < result["games_per_hour"] < 3600 * 20 * 8  # Each of its slots plays at most 10 games a second.
-    assert go.engines() == []
+
+    go.add_engine(command=["sh", "-c", "echo no card >&2; exit 3", "{models_dir}", "{out}"], max_attempts=1)
+    go.player("w1")
+    go.loop("go", *NEVER_TRAINS)
+    failed = eventually(lambda: go.items("FAILED"))[0]
+    again = go.cli("work", "reproduce", failed["work_id"], "--yes", "--to", str(go.directory / "again"), code=3)
+    assert "exit code 3: no card" in again.stdout + again.stderr
+
+
+def test_status_and_loop_start_name_items_that_are_too_long_for_slurms_jobs(tmp_path, monkeypatch):
+    monkeypatch.setattr(forking, "is_enabled", False)  # The fork server is outside the namespace of Slurm.
+    with slurm_site() as site, started(tmp_path, site.environment) as go:
+        site.run("scontrol", "update", "PartitionName=gpu", "State=DOWN")
+        pool = {"name": "lab", "provider": "slurm", "machines_max": 1, "worker": {"allow_code": True}}
+        (path := tmp_path / "pool.yaml").write_text(yaml.safe_dump(pool | {"slurm": {"time": "0:04"}}))
+        go.cli("pool", "add", str(path))
+        slow = ["sh", "-c", 'sleep 3; echo $2 > "$1/a.games"', "{num_games}", "{out}", "{seed}"]
+        go.add_engine(is_batch=True, command=slow, parallel_games=4)
+        first = go.cli("loop", "start", "go", *NEVER_TRAINS)
+        assert "the jobs of the pool lab end after 4 s, so an item" in " ".join(first.stderr.split())
+        go.player("w1")
+        eventually(lambda: "items_lost" in [one["kind"] for one in go.get("n1", "/problems").ok()["items"]])
+        assert "end after 4 s" in (status := " ".join(go.cli("status").stdout.split())) and "continuous" in status
+        go.cli("loop", "cancel", first.stdout.strip())
+        second = go.cli("loop", "start", "go", *NEVER_TRAINS)
+        assert "an item of selfplay takes about" in " ".join(second.stderr.split())
+
+        go.cli("loop", "cancel", second.stdout.strip())
+        go.add_engine()
+        assert "pool lab" not in go.cli("loop", "start", "go", *NEVER_TRAINS).stderr
