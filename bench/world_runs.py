@@ -91,13 +91,10 @@ class WorldRun:
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
         tally = self._draw(candidate, opponent, games)
         self.games += games
-        self._record(work_id, candidate, opponent, tally, is_gate=is_gate)
-        return tally
-
-    def _record(self, work_id: str, candidate: str, opponent: str, tally: Tally, *, is_gate: bool) -> None:
         agents, counts = (candidate, opponent), (tally.wins, tally.draws, tally.losses)
         result = GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)
         self._sums.add([replace(result, point_sums=tally.points)])
+        return tally
 
     def _draw(self, candidate: str, opponent: str, games: int) -> Tally:
         return self._world.play(self._players[candidate], self._players[opponent], games, self._random)
@@ -117,18 +114,6 @@ class WorldRun:
         line = replace(line, bests=frozenset(self._bests), is_training=True)
         self.is_first_outclassed = has_outclassed_first(ratings, run_of(line))
         return verdict_of(line)
-
-    def has_gained(self, verdict: Verdict) -> bool:
-        """Return whether a "Yes" is true: the run's level has risen, or its gate has kept a truly stronger model.
-
-        That model must have more skill than both earlier ones that the verdict names. A bonus does not count.
-        """
-        if not self._world.has_no_gain(len(self._models)):
-            return True
-        numbers = verdict["generation"], verdict["since_generation"], verdict["first_generation"]
-        kept, *earlier = (self._players[self._models[(number or 1) - 1]] for number in numbers)
-        is_selected = self._world.has_gate and self._world.scatter > 0
-        return is_selected and all(kept.skill > player.skill for player in earlier)
 
     def true_elo(self, generation: int, older: int) -> float:
         player, opponent = (self._players[self._models[number - 1]] for number in (generation, older))
@@ -157,7 +142,7 @@ def watch(world: World, seed: int, generations: int, settings: Mapping[str, Any]
         verdict = run.look()
         if verdict["state"] == "gaining":
             seen.first_yes = seen.first_yes or generation
-            seen.has_false_yes |= not run.has_gained(verdict)
+            seen.has_false_yes |= world.has_no_gain(generation)
         if generation not in CHECKED:
             continue
         seen.games[generation] = run.games

@@ -27,13 +27,13 @@ def test_without_a_gain_the_intervals_hold_and_the_answer_is_rarely_yes():
     assert found["yes_ever"] <= 5 and found["rating_share"] <= 20
 
 
-def test_a_steady_gain_is_measured_and_gets_a_yes_within_21_generations():
-    found = outcomes("steady", 21, by_tier(20, long=200))
+def test_a_steady_gain_is_measured_and_gets_a_yes_within_48_generations():
+    found = outcomes("steady", 48, by_tier(10, long=200))
     assert min(found["rating_held"], found["gain_held"], found["yes_ever"]) >= 90
 
 
 def test_a_gain_that_stops_loses_its_yes():
-    found = outcomes("stops", 60, by_tier(5, long=50))
+    found = outcomes("stops", 110, by_tier(5, long=50))
     assert found["yes_ever"] >= 90 and found["yes_at_end"] <= 20
 
 
@@ -47,20 +47,6 @@ def test_a_bonus_against_recent_parents_neither_inflates_the_gain_nor_prolongs_a
 @pytest.mark.parametrize("kind", ["wins", "points"])
 def test_models_that_scatter_around_a_constant_level_rarely_read_yes_or_no(kind):
     world = dict(scatter.worlds([62]))[f"no gain, no gate, {kind}, 62"]
-    figures = scatter.summarize(world, [scatter.watch(world, seed, {}) for seed in range(by_tier(20, long=200))])
-    assert max(figures["false_yes"], figures["false_no"]) <= 5
-
-
-@pytest.mark.parametrize("kind", ["wins", "points"])
-def test_behind_a_gate_a_gain_among_scattering_models_gets_an_early_yes_and_no_no(kind):
-    world = dict(scatter.worlds([62]))[f"Elo holds, fast, {kind}, 62"]
-    figures = scatter.summarize(world, [scatter.watch(world, seed, {}) for seed in range(by_tier(20, long=200))])
-    assert figures["median_first_yes"] <= 21 and figures["false_no"] <= 5
-
-
-@pytest.mark.parametrize("kind", ["wins", "points"])
-def test_behind_a_gate_a_yes_without_a_rising_level_is_that_of_a_truly_stronger_model(kind):
-    world = dict(scatter.worlds([62]))[f"no gain, {kind}, 62"]
     figures = scatter.summarize(world, [scatter.watch(world, seed, {}) for seed in range(by_tier(20, long=200))])
     assert max(figures["false_yes"], figures["false_no"]) <= 5
 

@@ -224,9 +224,7 @@ class Judge:
         at_least = budget.least_milestone(self.standing.round_games, final_games)
         total = milestones.count_games(generation_size, schedule.generations, at_least)
         total = min(total, milestones.ITEMS_MAX * self.games_per_item)
-        shares = schedule.share_games(
-            best, total, self._agents, seats, is_new_best=best != self.standing.best, has_gate=not self.gate.is_open
-        )
+        shares = schedule.share_games(best, total, self._agents, seats, is_new_best=best != self.standing.best)
         items = []
         for place, (pair, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"

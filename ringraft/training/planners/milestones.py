@@ -1,7 +1,7 @@
 """When a milestone (``state.training.milestones``) is due, and who plays how many games in it.
 
 Each is due when the run has grown by half. So the best model of a third of the run ago has played the last one.
-Without a gate, the step since then is played by a few models on each side. ``ratings.verdict`` says why.
+Single models scatter around the run's level, so the step since then is played by a few models on each side.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class Schedule:
         return (self.is_due or is_last) and best not in (self.first, self.last_model)
 
     def share_games(
-        self, best: str, games: int, agents: Sequence[str], seats: int, *, is_new_best: bool, has_gate: bool
+        self, best: str, games: int, agents: Sequence[str], seats: int, *, is_new_best: bool
     ) -> dict[tuple[str, str], int]:
         """Return the games by candidate and opponent, in whole rotations. The pairs of ``best`` come first.
 
@@ -95,7 +95,7 @@ class Schedule:
         quarter = math.ceil(games / 4)
         others, opponents = self.of_newest if is_new_best else self.of_best
         pairs = list(zip(dict.fromkeys((best, *others)), opponents, strict=False))
-        pairs = pairs[: 1 if has_gate else max(1, 2 * quarter // max(PAIR_GAMES_MIN, seats))]
+        pairs = pairs[: max(1, 2 * quarter // max(PAIR_GAMES_MIN, seats))]
         pair_games = math.ceil(2 * quarter / seats) // len(pairs) * seats
         shares = Counter({pairs[0]: pair_games})
         if not self.is_first_outclassed:

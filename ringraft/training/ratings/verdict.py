@@ -1,14 +1,8 @@
 """Answers "Is my model getting stronger?" from the games of a run's newest milestone (``state.training.milestones``).
 
-Its *step* decides: the best model's games against the best of a third of the run ago. Its *gain* is the best model's
-score against the first.
-
-Single models scatter around the run's level. A gate keeps a strong model, however it came about, so there a clear win
-is enough. Any other result does not last, and counts only if it is more than scatter. Without a gate, the step
-therefore has a few models on each side.
-
-A run that has no milestone is judged by the rating games that its best model has played against the same opponents.
-The ratings supply no figure. They only tell of a plateau.
+Its *step* decides: the games of a few of the newest best models against as many from a third of the run ago. Its *gain*
+is the best model's score against the first. A run that has no milestone is judged by the rating games that its best
+model has played against the same opponents. The ratings supply no figure. They only tell of a plateau.
 """
 
 from __future__ import annotations
@@ -213,8 +207,7 @@ class _Evidence:
         if found is None:
             return None
         gain, recent, number = found
-        step = [recent] if recent.model in self._gated else self._step(recent, milestones)
-        judged = self._judge(recent.model, gain, step, look_chance(number))
+        judged = self._judge(recent.model, gain, self._step(recent, milestones), look_chance(number))
         return self._overruled(judged) or judged
 
     def _step(self, recent: Played, milestones: Mapping[str, Mapping[str, Score]]) -> list[Played]:
@@ -286,15 +279,13 @@ class _Evidence:
         return earlier[-1] if self._places[earlier[-1].opponent] >= self._places[oldest] else None
 
     def _judge(self, model: str, gain: Played, step: Sequence[Played], chance: float) -> Verdict:
-        def side(pairs: Sequence[Played]) -> int:
-            scores = [played.score for played in pairs]
-            is_kept_win = model in self._gated and pooled(scores).side(chance) > 0
-            return 1 if is_kept_win else side_of_level(scores, chance)
-
-        since_first, lately = side([gain]), side(step) if step else 0
+        since_first = side_of_level([gain.score], chance)
+        lately = side_of_level([played.score for played in step], chance) if step else 0
         state = State.UNCLEAR if step else State.UNCONFIRMED
         if min(since_first, lately) < 0:
             state = State.LOSING
         elif lately > 0 and gain.score.side() > 0:
             state = State.GAINING
-        return Verdict(state, model, gain, step, beats_first=since_first > 0)
+        # A gate keeps a strong model however it came about, so its lead lasts even if the run's level has not risen.
+        is_kept_ahead = model in self._gated and gain.score.side(chance) > 0
+        return Verdict(state, model, gain, step, beats_first=since_first > 0 or is_kept_ahead)

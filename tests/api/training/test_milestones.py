@@ -158,11 +158,10 @@ def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     agents = [f"bot{number}" for number in range(6)]
     step = {(f"g{290 - at}", f"g{200 - at}"): 20 for at in range(6)}
     against_agents = {("g290", agent): 20 for agent in agents}
-    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False, has_gate=False) == step | against_agents | {
+    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents | {
         ("g290", "g1"): 60
     }
     outclassed = replace(schedule, is_first_outclassed=True)
-    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False, has_gate=False) == step | against_agents
-    assert outclassed.share_games("g290", 240, [], 2, is_new_best=False, has_gate=True) == {("g290", "g200"): 120}
+    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents
     assert (count_games(240, 100, 0), count_games(25_000, 100, 0)) == (960, GAMES_MAX)
     assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)

@@ -78,7 +78,7 @@ async def test_a_gain_is_confirmed_by_rating_games_and_not_by_gate_games(api, mo
     found = await ok(api.get("/training/progress?config=hex5_2p"))
     verdict = found["verdict"]
     assert [one["is_provisional"] for one in found["models"]] == [True, False]
-    assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Yes", 3, 1)
+    assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Not clear", 3, 1)
     assert verdict["gain"] == pytest.approx({"value": 107, "low": 57, "high": 157}, abs=1)
 
 

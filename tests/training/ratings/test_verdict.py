@@ -169,12 +169,12 @@ def test_no_number_of_games_tells_the_level_from_one_pair_of_models(record):
     assert answer["state"] == "unclear" and "could be chance" in answer["detail"]
 
 
-@pytest.mark.parametrize(("record", "state"), [((80, 40), "gaining"), ((66, 54), "unclear"), ((40, 80), "unclear")])
-def test_behind_a_gate_the_best_model_has_only_to_win_clearly(record, state):
+def test_behind_a_gate_a_clear_win_is_told_although_it_may_be_scatter_and_gives_no_yes():
     gates = [match(f"g{number}", f"g{number - 1}", 24, 16, gate=True) for number in range(1, 9)]
-    games = [milestone("g8", "g0", 48, 12), milestone("g8", "g5", *record)]
-    assert shown([*gates, *games], run_of(9))["state"] == state
-    assert shown(games, run_of(9))["state"] == "unclear"
+    games = [milestone("g8", "g0", 48, 12), milestone("g8", "g5", 80, 40)]
+    gated, ungated = shown([*gates, *games], run_of(9)), shown(games, run_of(9))
+    assert gated["state"] == ungated["state"] == "unclear"
+    assert verdict_text(gated).startswith("Clearly stronger than generation 1") and "chance" in verdict_text(ungated)
 
 
 @pytest.mark.parametrize("first", [(200, 0), (55, 5), (42, 18), (30, 30), (18, 42), (5, 55)])
