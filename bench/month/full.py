@@ -1,4 +1,8 @@
-"""A month in which every item goes through the queue. Its workers claim as real ones do, and some items hang."""
+"""A month in which every item goes through the queue. Its workers claim as real ones do, and some items hang.
+
+An engine of continuous self-play reports only as often as an ordinary item ends, or a month would have 300,000 items.
+Between its reports, its worker asks about it only while another item hangs.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +10,20 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgpack
 
 from bench.month.month import DAY_MS, SLOTS, WORKERS, Month
 from ringraft.games.loop_settings import LoopSettings
-from ringraft.scheduling import claims
+from ringraft.scheduling.engines import Engine
 from ringraft.state import commands as ops
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.time import is_leased_as
 from ringraft.state.records import ACTIVE
+from ringraft.state.training.results import PLAYED_BY
+from ringraft.worker.process.continuous import silence_limit_s
 
 HANG_CHANCE: Final = 0.005
 BY_SEED_SHARE: Final = 0.2
@@ -30,6 +36,21 @@ PLAY_SHARE: Final = 0.55
 """Self-play at first takes this share of the slots' time, so that the generations take about a month in all."""
 TICKS_PER_GENERATION: Final = 8
 """While an item hangs, the leader looks this often. Otherwise it looks when something has ended."""
+FIRST_REPORT_MS: Final = 2_400_000
+"""Until the first model, an engine reports this often. The leader could not know yet that longer items are usual."""
+
+
+@dataclass(frozen=True, slots=True)
+class Playing:
+    """The engine of an attempt."""
+
+    items: int
+    model: str | None
+    """The one with which it began this item's games."""
+    since_ms: int
+    game_ms: float
+    fails_ms: float | None
+    """When the worker gives up on it, if it hangs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +63,8 @@ class Attempt:
     state: str | None
     """The trainer's state when it began."""
     end_ms: float
+    """For an engine's item, when it is due."""
+    playing: Playing | None = None
 
 
 class FullMonth(Month):
@@ -65,10 +88,17 @@ class FullMonth(Month):
             end_ms = math.inf if first is None else first.end_ms
             if first is not None and end_ms <= leader.now_ms + (tick_ms if has_hang else DAY_MS):
                 leader.now_ms = int(end_ms)
-                self._complete(first)
+                if first.playing is None:
+                    self._complete(first)
+                else:
+                    self._report(first, first.playing)
             else:
                 leader.now_ms += tick_ms
                 leader.do(ops.Tick())
+                for attempt in list(self.attempts.values()):
+                    if attempt.playing is not None and self._is_held(attempt):
+                        self._report(attempt, attempt.playing)
+                self._claim()
                 self._look()
             self.attempts = {token: one for token, one in self.attempts.items() if self._is_held(one)}
         leader.notify()
@@ -83,21 +113,18 @@ class FullMonth(Month):
         self.leader.notify()
 
     def _claim(self) -> None:
-        leader = self.leader
         busy = Counter(attempt.worker for attempt in self.attempts.values())
         for worker in sorted(WORKERS, key=busy.__getitem__):
-            if busy[worker] >= SLOTS:
-                continue
-            claim = claims.advise(
-                leader.tables, ops.Claim(worker, None, SLOTS - busy[worker], None, None), leader.now_ms
-            )
-            granted = leader.do(claim)
-            for work_id, token in zip(granted["claimed"], granted["tokens"], strict=True):
-                leader.do(ops.Start(work_id, token))
-                self.attempts[token] = self._start(work_id, token, worker)
+            # The leader may grant one item at a time, if it could be an engine's.
+            while busy[worker] < SLOTS and (granted := self.leader.claim(worker, SLOTS - busy[worker])):
+                busy[worker] += len(granted)
+                for work_id, token in granted:
+                    self.attempts[token] = self._start(work_id, token, worker)
 
-    def _start(self, work_id: str, token: int, worker: str) -> Attempt:
+    def _start(self, work_id: str, token: int, worker: str, before: Attempt | None = None) -> Attempt:
+        """``before`` is the attempt whose engine this one takes over."""
         leader, rng = self.leader, self.truth.rng
+        leader.do(ops.Start(work_id, token))
         new = leader.tables.items[work_id.lower()].spec.new
         config = unpacked_map(new.config)
         if new.work_type == self.hanging_type:
@@ -105,12 +132,19 @@ class FullMonth(Month):
             self.hanging_ids.add(work_id)
         by_seed = random.Random(f"{self.name} {work_id}").random() < HANG_CHANCE * BY_SEED_SHARE
         took_ms = self._usual_ms(new.work_type, config) * rng.lognormvariate(0, TIME_SPREAD)
-        if by_seed or work_id in self.hanging_ids or rng.random() < HANG_CHANCE * (1 - BY_SEED_SHARE):
-            took_ms = math.inf
-            self.hangs += 1
+        hangs = by_seed or work_id in self.hanging_ids or rng.random() < HANG_CHANCE * (1 - BY_SEED_SHARE)
+        self.hangs += hangs
         dataset = leader.tables.datasets.get(leader.loop.key)
         state = dataset.state[0].hex() if dataset is not None and dataset.state else None
-        return Attempt(work_id, token, worker, new.work_type, config, state, leader.now_ms + took_ms)
+        attempt = Attempt(work_id, token, worker, new.work_type, config, state, leader.now_ms + took_ms)
+        if new.work_type != "selfplay" or not leader.game.is_continuous:
+            return replace(attempt, end_ms=math.inf) if hangs else attempt
+        items, fails_ms = (before.playing.items, before.playing.fails_ms) if before and before.playing else (0, None)
+        if hangs and fails_ms is None:
+            fails_ms = leader.now_ms + 1000 * silence_limit_s(None if before is None else took_ms / 1000)
+        model, game_ms = (before or attempt).config.get("model"), took_ms / config["num_games"]
+        end_ms = leader.now_ms + (took_ms if leader.newest else min(took_ms, FIRST_REPORT_MS))
+        return replace(attempt, end_ms=end_ms, playing=Playing(items + 1, model, leader.now_ms, game_ms, fails_ms))
 
     def _usual_ms(self, work_type: str, config: Mapping[str, Any]) -> float:
         defaults = self.leader.game.params
@@ -123,6 +157,32 @@ class FullMonth(Month):
         if work_type == "selfplay":
             game_ms *= params[self.knobs.selfplay] / defaults[self.knobs.selfplay]
         return float(game_ms * config["num_games"])
+
+    def _report(self, attempt: Attempt, playing: Playing) -> None:
+        """Ask what to do with an engine. One that hangs has no games, but still follows the models and is stopped."""
+        leader = self.leader
+        del self.attempts[attempt.token]
+        if playing.fails_ms is not None and playing.fails_ms <= leader.now_ms:
+            leader.do(ops.Fail(attempt.work_id, attempt.token, "selfplay has announced no games"))
+            self._look()
+            return
+        games = round((leader.now_ms - playing.since_ms) / playing.game_ms) if playing.fails_ms is None else 0
+        is_over = leader.now_ms >= int(attempt.end_ms)
+        engine = Engine(games, is_over and games > 0, True, True, FIRST_REPORT_MS, SLOTS)
+        action, successor = leader.ask(attempt.work_id, attempt.token, engine)
+        if action == "keep":
+            end_ms = leader.now_ms + FIRST_REPORT_MS if is_over else attempt.end_ms
+            self.attempts[attempt.token] = replace(attempt, end_ms=end_ms)
+            return
+        if successor is not None:
+            following = self._start(*successor, attempt.worker, attempt)
+            self.attempts[following.token] = following
+        about = {"item": playing.items, **({} if successor else {"stopped": "the leader said so"})}
+        result: dict[str, Any] = {"games": games, "engine": about}
+        files = [{"name": "games", "sha256": f"{attempt.token:064x}"}] if games else []
+        if games:
+            result[PLAYED_BY] = [{"model": playing.model, "games": games}]
+        leader.do(ops.Complete(attempt.work_id, attempt.token, msgpack.packb(result), msgpack.packb(files)))
 
     def _complete(self, attempt: Attempt) -> None:
         leader, config = self.leader, attempt.config
