@@ -15,7 +15,7 @@ params:
   network: b2c16
   visits: 24           # for each move of self-play
   match_visits: 16     # few, so that a match compares the networks more than the search
-  threads: 0           # games at once in one item; 0 is one on a CPU, and up to 256 on a GPU
+  threads: 0           # games at once; 0 is one on a CPU, and up to 256 on a GPU
   samples_per_row: 4   # how often each new row is trained on, on average
   batch: 128
   lr_scale: 40
@@ -33,9 +33,9 @@ loop:
 # For GPUs, write requirements: {cpus: 4, gpu: {count: 1}} in each stage, and uncomment parallel_games.
 # pool.yaml rents them.
 selfplay:
-  command: [bash, selfplay.sh, "{model}", "{num_games}", "{seed}", "{out}",
-            "{params.size}", "{params.visits}", "{params.threads}"]
-  data: "**/*.npz"   # logs and SGFs stay artifacts
+  command: [bash, selfplay.sh, "{models_dir}", "{seed}", "{out}", "{params.size}", "{params.visits}", "{params.threads}"]
+  continuous: true
+  data: "**/*.npz"   # SGFs stay artifacts
   # parallel_games: 256   # as many as threads
   requirements: {cpus: 1}
 

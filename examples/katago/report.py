@@ -20,16 +20,12 @@ def rows(directory: str) -> None:
     print(count_rows(directory))
 
 
-def games(directory: str) -> None:
-    """The rows of a self-play, and the means over its games. An .sgfs file has one game on each line."""
-    records = [line for path in Path(directory).rglob("*.sgfs") for line in path.read_text().splitlines()]
-    report = {"rows": count_rows(directory)}
-    if records:
-        report["stats"] = {
-            "first_player_wins": np.mean(["RE[B+" in record for record in records]),
-            "moves": np.mean([len(re.findall(r";[BW]\[", record)) for record in records]),
-        }
-    print(json.dumps(report))
+def stats(records: list[str]) -> dict[str, float]:
+    """The means over some games, each given as SGF."""
+    return {
+        "first_player_wins": np.mean(["RE[B+" in record for record in records]),
+        "moves": np.mean([len(re.findall(r";[BW]\[", record)) for record in records]),
+    }
 
 
 def curve(log: str) -> None:
@@ -48,4 +44,4 @@ def result(model: str, samples: str, window_rows: str) -> None:
 
 
 if __name__ == "__main__":
-    {"rows": rows, "games": games, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])
+    {"rows": rows, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])

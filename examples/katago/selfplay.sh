@@ -1,5 +1,6 @@
 set -euo pipefail
-model=$1 games=$2 seed=$3 out=$4 size=$5 visits=$6 threads=$7
+models=$1 seed=$2 out=$3 size=$4 visits=$5 threads=$6
+games=1000000 # It never ends.
 . ./settings.sh
 few=$((visits / 4 + 1)) # for the moves that are not trained on, and for games that are decided
 settings+=",dataBoardLen=$size,cheapSearchProb=0.25,cheapSearchVisits=$few,reducedVisitsMin=$few"
@@ -8,9 +9,10 @@ settings+=",estimateLeadProb=0,compensateAfterPolicyInitProb=0,fancyKomiVarying=
 settings+=",earlyForkGameProb=0,forkGameProb=0,sekiForkHackProb=0,normalAsymmetricPlayoutProb=0"
 # KataGo spreads its visits and then prunes the rare ones. With fewer visits than moves, that leaves little to learn from.
 settings+=",rootDesiredPerChildVisitsCoeff=0,rootFpuReductionMax=0.1,chosenMovePrune=0,useLcbForSelection=false"
+# A card plays about this many rows a minute with a large network. The rows of an unfinished file are lost with a machine.
+settings+=",maxRowsPerTrainFile=400"
 
-# KataGo plays without a network if it finds none in -models-dir. It does not enter a link to a directory there.
-"$engine" selfplay -config KataGo/cpp/configs/training/selfplay1_maxsize9.cfg -override-config "$settings" \
-    -models-dir "${model:-empty}" -output-dir "$out" -max-games-total "$games"
-.venv/bin/python viewer.py "$out" || echo "no games for the viewer" >&2
-.venv/bin/python report.py games "$out"
+# KataGo looks for a newer network in -models-dir every 20 seconds, and plays without one while there is none.
+exec .venv/bin/python announce.py "$out" "$models" \
+    "$engine" selfplay -config KataGo/cpp/configs/training/selfplay1_maxsize9.cfg -override-config "$settings" \
+    -models-dir "$models" -output-dir "$out"

@@ -3,7 +3,6 @@
 import json
 import math
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -22,13 +21,13 @@ while [ $# -gt 0 ]; do
     case $1 in -models-dir) models=$2 ;; -output-dir) out=$2 ;; esac
     shift
 done
-# Like KataGo: enter no linked directory below the given one, and play without a network if there is none.
-mkdir -p "$models" "$out/net/tdata"
-cat /dev/null $(find -H "$models" -name '*.bin.gz') > "$out/network"
-cp games.npz "$out/net/tdata/a.npz"
-cp games.npz "$out/net/tdata/b.npz"
-echo "(;SZ[2]PB[n]PW[n]RE[B+4];B[ba];W[aa]C[0.25 0.75 0.00 -1.5];B[ab];W[])" > "$out/net/1.sgfs"
-echo "(;SZ[2]PB[n]PW[n]RE[0];B[];W[])" >> "$out/net/1.sgfs"
+# Like KataGo: write below a directory that is named after the newest network, or else "random".
+net=$(ls "$models" | tail -1)
+out=$out/${net:-random}
+mkdir -p "$out/tdata" "$out/sgfs"
+echo "(;SZ[2]PB[n]PW[n]RE[B+4];B[ba];W[aa]C[0.25 0.75 0.00 -1.5];B[ab];W[])" > "$out/sgfs/1.sgfs"
+echo "(;SZ[2]PB[n]PW[n]RE[0];B[];W[])" >> "$out/sgfs/1.sgfs"
+cp games.npz "$out/a.tmp" && mv "$out/a.tmp" "$out/tdata/a.npz"
 """
 
 MATCH = """#!/bin/sh
@@ -104,23 +103,26 @@ def trainer(game):
     return game
 
 
-@pytest.mark.parametrize("weights", ["", "weights"])
-def test_selfplay_plays_with_the_model_that_it_is_given(game, weights):
+def announced(game, network=""):
+    """The lines of a self-play whose stand-in writes two games with 7 rows."""
     put(game / "katago", SELFPLAY)
-    put(game / "given/net/model.bin.gz", weights)
-    np.savez(game / "games.npz", globalInputNC=np.zeros((7, 1)))
-    reported = result(game, "selfplay.sh", weights and game / "given/net", 2, 1, "out", 5, 8, 1)
-    assert reported == {"rows": 14, "stats": {"first_player_wins": 0.5, "moves": 3}}
-    assert (game / "out/network").read_text() == weights
+    (game / "models" / network).mkdir(parents=True)
+    (game / "out").mkdir()
+    np.savez(game / "games.npz", globalTargetsNC=np.repeat([[1] * 64, [2] * 64], [4, 3], axis=0))
+    return [json.loads(line) for line in output(game, "selfplay.sh", "models", 1, "out", 5, 8, 1).splitlines()]
+
+
+@pytest.mark.parametrize("network", ["", "00000001-ab"])
+def test_selfplay_announces_each_file_with_its_games_and_its_network(game, network):
+    first = announced(game, network)[0]
+    assert Path(first.pop("file")) == game / "out" / (network or "random") / "tdata/a.npz"
+    assert first == {"games": 2, "rows": 7, "model": network, "stats": {"first_player_wins": 0.5, "moves": 3}}
 
 
 def test_the_viewer_gets_boards_with_captures_and_values_for_black(game):
     sgfmill = pytest.importorskip("sgfmill")
     (game / "sgfmill").symlink_to(Path(sgfmill.__file__).parent)
-    put(game / "katago", SELFPLAY)
-    np.savez(game / "games.npz", globalInputNC=np.zeros((7, 1)))
-    result(game, "selfplay.sh", "", 2, 1, "out", 5, 8, 1)
-    won, drawn = viewer.parse((game / "out/games.viewer.jsonl").read_bytes())["games"]
+    won, drawn = viewer.parse(Path(announced(game)[-1]["file"]).read_bytes())["games"]
     assert (won["result"], drawn["result"]) == ("B+4", "Draw")
     assert won["moves"][2:] == [
         {"board": ["OX", ".."], "move": "W A2", "value": 0.5},
@@ -159,6 +161,17 @@ def test_a_state_is_not_continued_under_the_name_of_another_network(trainer, cap
     assert "this run trains b4c32" in capfd.readouterr().err
 
 
+def first_file(game, out):
+    """Run KataGo's self-play until it has announced a file, and return that line."""
+    (game / out).mkdir()
+    arguments = ["bash", "selfplay.sh", "models", "1", out, "5", "8", "1"]
+    with subprocess.Popen(arguments, cwd=game, env={"PATH": search_path()}, stdout=subprocess.PIPE) as program:
+        line = json.loads(program.stdout.readline())
+        program.terminate()
+        program.communicate()
+    return line
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_katago_plays_with_the_network_that_it_has_trained(game):
@@ -169,11 +182,11 @@ def test_katago_plays_with_the_network_that_it_has_trained(game):
         pytest.skip("needs katago on PATH, its repository in KATAGO_SOURCE, and a python3 with what setup.sh installs")
     (game / "katago").symlink_to(engine)
     (game / "KataGo").symlink_to(source)
-    rows = result(game, "selfplay.sh", "", 10, 1, "first", 5, 8, 1)["rows"]
+    (game / "models").mkdir()
+    rows = first_file(game, "first")["rows"]
     trained = train(game, "first", rows)
     assert trained["samples"] > rows and 0 < trained["policy_loss"] < trained["loss"] < math.inf
-    log = output(game, "selfplay.sh", game / "out/net", 2, 1, "second", 5, 8, 1)
-    assert f"from: {game}/out/net/model.bin.gz" in log and re.search("Final NN rows: [1-9]", log)
-    assert "unused" not in log.lower()
+    shutil.copytree(game / "out/net", game / "models/00000001-ab")
+    assert first_file(game, "second")["model"] == "00000001-ab"
     counts = result(game, "match.sh", game / "out/net", "random", 2, 1, "match", 5, 8, 1)
     assert counts["wins"] + counts["draws"] + counts["losses"] == 2
