@@ -175,7 +175,7 @@ def hung_items(tables: Tables, log_ms: int) -> Iterator[Problem]:
         assert item.grant is not None
         name = item.spec.work_id
         took_ms = usual_ms(tables, item)
-        usual = "none like it has ended yet" if took_ms is None else f"none before it took over {took_ms / 1000:,.1f} s"
+        usual = "none like it has ended yet" if took_ms is None else f"those before it took {took_ms / 1000:,.1f} s"
         cause = (
             f"{item.spec.new.work_type} {name} has run for {ran_ms(item.grant, log_ms) / 1000:,.0f} s on "
             f"{item.grant.node_id}, and {usual}"

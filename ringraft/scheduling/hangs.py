@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from statistics import median
 from typing import Final
 
 from ringraft.base.setup_wait import CHECKPOINT_WAIT
@@ -69,10 +70,10 @@ def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
     if tables.version < TIME_OUT_SINCE or not is_of_loop(item.spec):
         return math.inf
     usual_ms = _usual_on(tables, item, worker)
-    predecessors = len(speeds.times_ms(tables, speeds.predecessors(tables, item), item))
-    if usual_ms is None or predecessors < PREDECESSORS_MIN or _follows_failed_training(tables, item):
+    times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)
+    if usual_ms is None or len(times_ms) < PREDECESSORS_MIN or _follows_failed_training(tables, item):
         return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_for_new_kind(tables, item) or math.inf))
-    return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms)
+    return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms, HUNG * max(times_ms))
 
 
 def _follows_failed_training(tables: Tables, item: Item) -> bool:
@@ -91,8 +92,8 @@ def _usual_on(tables: Tables, item: Item, worker: str) -> float | None:
     usual_ms = None if is_continuous(tables, item) else speeds.usual_ms(tables, item)
     if usual_ms is None:
         return None
-    own = speeds.timings_of(tables, worker, size_of(tables, item).kind)
-    return max([usual_ms, *speeds.times_ms(tables, own, item)])
+    own_times_ms = speeds.times_ms(tables, speeds.timings_of(tables, worker, size_of(tables, item).kind), item)
+    return max(usual_ms, median(own_times_ms or [0]))
 
 
 def _usual_for_new_kind(tables: Tables, item: Item) -> float | None:

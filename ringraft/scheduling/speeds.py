@@ -75,8 +75,9 @@ def times_ms(tables: Tables, timings: Sequence[Timing], item: Item) -> list[floa
 
 
 def usual_ms(tables: Tables, item: Item) -> float | None:
-    """The longest time of the item's predecessors; None if it has none."""
-    return max(times_ms(tables, predecessors(tables, item), item), default=None)
+    """The median time of the item's predecessors; None if it has none."""
+    times = times_ms(tables, predecessors(tables, item), item)
+    return median(times) if times else None
 
 
 def game_ms(timings: Sequence[Timing]) -> float:

@@ -24,7 +24,7 @@ from tests.wording import Naming
     [
         *[(1, 1.4, False), (1, 1.6, True), (1.4, 0, False)],
         *[(5, 0, True), (5, 3.9, True), (5, 4.1, False), (5, 7.6, True)],
-        *[(0.5, 4.9, False), (0.5, 5.1, True)],
+        *[(0.5, 3, False), (0.5, 4, True)],
         *[(None, 0.4, True), (None, 0.6, False), (None, 1.6, True)],
     ],
 )

@@ -162,7 +162,7 @@ def test_the_search_for_hangs_reads_no_config_of_an_item_on_time(speeds, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(hangs, "size_of", None)
         assert not hangs.hung_items(leader.tables, leader.log_ms)
-    leader.advance(102)
+    leader.advance(52)
     assert len(hangs.hung_items(leader.tables, leader.log_ms)) == 1
 
 
