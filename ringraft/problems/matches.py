@@ -119,8 +119,9 @@ async def of_results(tables: Tables, verdicts: Verdicts, results: Results) -> li
 def _uneven(training: Training, score: float) -> Problem:
     cause = f"its models score {score:.2f} against themselves, where 0.5 is even, so its gates and ratings are wrong"
     fix = (
-        "give the candidate one seat in turn and the opponent all others, and add the game again; then, to exclude "
-        f"the results so far, run ringraft elo exclude {RunKey.of(training.key).variant} --until 0s"
+        "unless ringraft elo workers names a faulty worker, give the candidate one seat in turn and the opponent all "
+        "others, and add the game again; then, to exclude the results so far, run "
+        f"ringraft elo exclude {RunKey.of(training.key).variant} --until 0s"
     )
     return training.problem(Kind.MATCH_UNEVEN, ERROR, "has uneven matches", cause, fix)
 
