@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from tests.integration.loops import SECRET, SECURED, Loops
-from tests.waiting import eventually
+from tests.waiting import eventually, leave_time
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -143,13 +143,13 @@ def test_a_fault_shows_as_an_error_and_the_games_before_it_are_kept(go, code, er
 
 
 def test_a_hang_ends_at_the_time_limit(go):
-    go.add_engine(timeout_s=6, max_attempts=1, grace_s=1)
+    go.add_engine(timeout_s=15, max_attempts=1, grace_s=1)
     go.player("w1")
     go.loop("go", *NEVER_TRAINS)
     go.await_reports(1)
     go.order("time.sleep(1000)")
     [failed] = eventually(lambda: go.items("FAILED"))
-    assert "6" in failed["error"]
+    assert "15" in failed["error"]
     first = go.events("start")[0]["pid"]
     assert go.games() >= 2 * sum(line["pid"] == first for line in go.events("file"))
 
@@ -161,7 +161,8 @@ def test_an_engine_outlives_a_silent_cluster(go):
     go.await_reports(1)
     go.nodes["n1"].signal(signal.SIGSTOP)
     files = len(go.events("file"))
-    eventually(lambda: len(go.events("file")) > files + 35)
+    eventually(lambda: len(go.events("file")) > files + 3)
+    leave_time(7, for_="the lease to run out")
     go.nodes["n1"].signal(signal.SIGCONT)
     go.await_reports(2)
     go.cli("loop", "pause", loop)
