@@ -114,7 +114,7 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
     await toy.until(20)
     run.api.node.archive = run.api.node.real_archive
     await page.go("#/training")
-    await page.shows("#all-runs .badge.red", "Collapsed")
+    await page.shows("#verdict .headline", "Collapsed")
     [check] = [plan["id"] for plan in (await run.get("/gauntlet/list"))["items"] if plan["id"].endswith(".check")]
     for path, card in ((f"run/{KEY}?tab=matches", f"[id='{check}']"), (f"plan/gauntlet/{check}", ".page")):
         await page.go(f"#/{path}")
