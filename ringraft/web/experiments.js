@@ -157,7 +157,7 @@ function runsTable(comparison, experiments, top) {
   const behind = (one) =>
     one.difference ? range(one.difference, signed) : muted(one === top || one.elo === null ? NONE : "Not comparable");
   const differing = (part) => differences[part].map((name) => settingColumn(name, (one) => one[part]));
-  const versions = new Set(experiments.map((one) => one.versions?.join()).filter(Boolean));
+  const versions = new Set(experiments.map((one) => (one.code ?? one.versions)?.join()).filter(Boolean));
   const play = (one) => one !== top && matchButton(comparison, one, top, `Play ${label(top.name)}`);
   const hasPoints = experiments.some((one) => one.points);
   const isRanked = experiments.length > 2 && !groupVerdict && !hasPoints;

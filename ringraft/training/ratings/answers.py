@@ -127,7 +127,7 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
     score = pooled([pair.score for pair in pairs])
     is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
     lead = "" if is_beside_answer else f", for {score.lead.text()}"
-    doubt = ", which could be chance" if found.state is State.UNCLEAR and headline.score.side() else ""
+    doubt = ", but single models scatter" if found.state is State.UNCLEAR and headline.score.side() else ""
     return f"{as_subject(_games(pairs, generations))}{lead}{doubt}{even_note(score.players)}."
 
 

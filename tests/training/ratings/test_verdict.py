@@ -166,7 +166,7 @@ def test_a_measured_loss_is_never_called_stronger(pairs, start):
 @pytest.mark.parametrize("record", [(560, 240), (240, 560)])
 def test_no_number_of_games_tells_the_level_from_one_pair_of_models(record):
     answer = shown([milestone("g8", "g0", *record), milestone("g8", "g5", *record)], run_of(9))
-    assert answer["state"] == "unclear" and "could be chance" in answer["detail"]
+    assert answer["state"] == "unclear" and "single models scatter" in answer["detail"]
 
 
 def test_behind_a_gate_a_clear_win_is_told_although_it_may_be_scatter_and_gives_no_yes():
@@ -174,7 +174,7 @@ def test_behind_a_gate_a_clear_win_is_told_although_it_may_be_scatter_and_gives_
     games = [milestone("g8", "g0", 48, 12), milestone("g8", "g5", 80, 40)]
     gated, ungated = shown([*gates, *games], run_of(9)), shown(games, run_of(9))
     assert gated["state"] == ungated["state"] == "unclear"
-    assert verdict_text(gated).startswith("Clearly stronger than generation 1") and "chance" in verdict_text(ungated)
+    assert verdict_text(gated).startswith("Clearly stronger than generation 1") and "scatter" in verdict_text(ungated)
 
 
 @pytest.mark.parametrize("first", [(200, 0), (55, 5), (42, 18), (30, 30), (18, 42), (5, 55)])
@@ -244,4 +244,4 @@ def test_a_longer_gate_is_not_advised_for_models_that_were_clearly_worse(wins, i
 def test_an_unclear_verdict_whose_interval_excludes_zero_says_why(first, recent):
     answer = shown([*chain(9, 30, 10), *ninth(first, recent)], run_of(9))
     assert answer["state"] == "unclear" and answer["gain"]["low"] * answer["gain"]["high"] > 0
-    assert "could be chance" in answer["detail"]
+    assert "single models scatter" in answer["detail"]
