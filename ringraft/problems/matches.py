@@ -68,7 +68,7 @@ def _undecided(training: Training, loop: LoopRecord) -> Problem | None:
         return None
     void = sum(entry["errors"] or 0 for entry in undecided)
     why = f"{void:,} games without a result could have changed the outcome"
-    fix = "repair the match or the machines whose items fail; to see the void games, run ringraft elo workers"
+    fix = "repair the match or its machines; ringraft loop status has its errors, and ringraft elo workers void games"
     cause = f"{len(undecided)} of its last {len(judged)} models were not promoted, because {why}"
     return training.problem(Kind.GATE_UNDECIDED, ERROR, "cannot judge its models", cause, fix)
 

@@ -155,6 +155,28 @@ def test_a_trial_measures_an_engine_and_a_failed_item_is_reproduced(go):
     assert "exit code 3: no card" in again.stdout + again.stderr
 
 
+def test_a_crash_is_reproduced_with_the_seed_that_its_engine_got(go):
+    script = 'echo x > $1/a.games; echo \'{{"file": "a.games"}}\'; sleep 3; echo "seed $2" >&2; exit 3'
+    go.add_engine(command=["sh", "-c", script, "{models_dir}", "{out}", "{seed}"])
+    go.player("w1")
+    loop = go.loop("go", *NEVER_TRAINS)
+    [failure] = eventually(lambda: json.loads(go.cli("loop", "status", loop, "--json").stdout)["failures"])
+    go.cli("loop", "pause", loop)
+    eventually(lambda: not go.items("RUNNING"))
+    seed = failure["error"].partition("seed ")[2].split()[0]
+    again = go.cli("work", "reproduce", failure["work_id"], "--yes", "--to", str(go.directory / "again"), code=3)
+    assert f"seed {seed}" in again.stdout + again.stderr
+
+
+def test_a_crash_that_no_item_follows_is_counted(go):
+    script = 'echo x > $1/a.games; echo \'{{"file": "a.games", "games": 5}}\'; echo no card >&2; exit 3'
+    go.add_engine(command=["sh", "-c", script, "{models_dir}", "{out}"])
+    go.player("w1")
+    loop = go.loop("go", "generations=1", "num_games=5")
+    [failure] = eventually(lambda: json.loads(go.cli("loop", "status", loop, "--json").stdout)["failures"])
+    assert (failure["failed"], "no card" in failure["error"], go.items("FAILED"), go.games()) == (1, True, [], 5)
+
+
 def test_status_and_loop_start_name_items_that_are_too_long_for_slurms_jobs(tmp_path, monkeypatch):
     monkeypatch.setattr(forking, "is_enabled", False)  # The fork server is outside the namespace of Slurm.
     with slurm_site() as site, started(tmp_path, site.environment) as go:

@@ -221,8 +221,8 @@ def by_variant(tables: Tables, given: Mapping[str, T | None], stored: Container[
 def with_warnings(answer: A, values: Mapping[str, object]) -> A:
     """Add ``warnings`` to an answer if a scheduling setting has values under names that are no variants."""
     warnings = [
-        f"{name} has no effect, because it was not stored as a variant; set it again once the game is registered, or "
-        "give a variant, such as hex8_2p"
+        f"{name} has no effect, because it was not stored as a variant; give a variant, such as hex8_2p, whose runs "
+        "share its value, or set it again once the game is registered"
         for name, value in values.items()
         if value is not None and not VARIANT.fullmatch(name)
     ]

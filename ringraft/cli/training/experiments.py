@@ -312,7 +312,8 @@ def _notes(found: Body) -> list[str]:
     elif on_groups is None and verdict["state"] == "clear":
         lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
     for played in found["matches"]:
-        lines += _match_lines(played)
+        if set(played["names"]) <= {row["name"] for row in rows}:
+            lines += _match_lines(played)
     if is_on_models and verdict["state"] in ("unlinked", "different_params", "unclear"):
         names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
         runs = " ".join(RunKey.join(found["config"], name) for name in names)

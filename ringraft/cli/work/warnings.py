@@ -21,9 +21,12 @@ ITEMS_MAX: Final = 50
 """The most items that one check reads per state."""
 WARNINGS_MAX: Final = 20
 
+LASTING_WAITS: Final = ("Held", "QueuePaused")
+"""The reasons of ``work why`` that only a person ends."""
+
 
 class GroupWarnings:
-    """Finds the items of a group that fail or that no worker can run. Each distinct error is reported once."""
+    """Finds the items of a group that fail, are held or fit no worker. Each distinct error is reported once."""
 
     def __init__(self, client: Client, group: str) -> None:
         self._items = Items(client, deadline_s=REQUEST_S)
@@ -51,6 +54,9 @@ class GroupWarnings:
             if pending and await self._is_unserved(work_id := pending[0]["work_id"]):
                 cause = f"no running worker can take {pending[0]['work_type']} items"
                 found[cause] = f"{cause} (ringraft work why {work_id})"
+            for reason in (await self._items.why(work_id))["reasons"] if pending else ():
+                if reason["code"] in LASTING_WAITS:
+                    found[reason["code"]] = f"{reason['detail']} (ringraft work why {work_id})"
         fresh = [cause for cause in found if cause not in self._reported][: WARNINGS_MAX - len(self._reported)]
         self._reported.update(fresh)
         return [found[cause] for cause in fresh]

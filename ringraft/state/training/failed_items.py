@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from ringraft.responses.training import LoopFailures
 from ringraft.state.model import Purpose, WorkState
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.queue.records import Item
 from ringraft.state.training import loops
@@ -46,16 +47,25 @@ def with_attempt(
     has_failed = fault is not None and (item.state is WorkState.FAILED or has_crashed)
     if not has_failed and item.state is not WorkState.COMPLETED:
         return counts
+    crash = _last_crash(item) if is_engine else None
+    has_failed = has_failed or crash is not None
     count = next((one for one in counts if one.purpose is purpose), FailedItems(purpose))
     count = replace(count, ended=count.ended + 1)
     if has_failed:
-        error = shortened(" ".join((item.error or "").split()), ERROR_CHARS_MAX)
+        error = shortened(" ".join((crash or item.error or "").split()), ERROR_CHARS_MAX)
         count = replace(count, failed=count.failed + 1, work_id=item.spec.work_id, error=error)
     if loops.version_of(item) == loops.game_version(tables, loop):
         recipe = _recipe(tables, loop)
         recent = (count.recent if count.recipe == recipe else b"") + bytes([has_failed])
         count = replace(count, recent=recent[-RECENT_ENDS:], recipe=recipe)
     return (*(one for one in counts if one.purpose is not purpose), count)
+
+
+def _last_crash(item: Item) -> str | None:
+    """Return the error of an engine whose item has completed with its games, and had no successor that could fail."""
+    result = unpacked_map(item.end.result) if item.end is not None and item.end.result else {}
+    engine, error = result.get("engine"), result.get("warning")
+    return error if isinstance(engine, dict) and engine.get("crashed") is True and isinstance(error, str) else None
 
 
 def _recipe(tables: TrainingTables, loop: LoopRecord) -> bytes:

@@ -93,7 +93,7 @@ def _while_first_is_best(found: Verdict, first: int, run: Run, in_gate: int, *, 
         opening = f"{NO_GAIN_SHOWN}: generation {first} is the best, and the run is not training."
     news, *_ = *_rejections(found, run, in_gate), "No newer model is rated yet."
     if is_early and (has_stopped or rejected >= REJECTIONS_MIN) and found.clearly_worse < rejected / 2:
-        news = f"{news[:-1]}; a short gate can miss a small gain, so train on with a larger `judge_games`."
+        news = f"{news[:-1]}; to catch a small gain, train on with more `judge_games` and a lower `threshold`."
     return [opening, news]
 
 
@@ -119,8 +119,10 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
     if found.state is State.UNCLEAR and found.beats_first and not has_alarm and recent and recent.side() >= 0:
         size = "which no longer scores" if is_outclassed(gain.score) else f"by {gain.score.lead.text()}"
         since, until = generations[found.step[0].opponent], generations[found.model or ""]
-        step = f"{recent.lead.text()} from generation {since} to {until}"
-        return f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, {size}, but not clearly gaining: {step}."
+        doubt = f"not clearly gaining: {recent.lead.text()} from generation {since} to {until}"
+        if recent.side() > 0:
+            doubt = f"its lead over generation {since} may be the scatter of single models"
+        return f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, {size}, but {doubt}."
     pairs = found.step
     if not pairs or (gain.model == found.model and (has_alarm or gain.score.side() < 0)):
         pairs = [gain]

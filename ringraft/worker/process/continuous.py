@@ -169,7 +169,7 @@ class ContinuousProgram(Program):
                 self._asking.cancel()
         if fault is not None and keeps_games:
             self._log.note(fault.error)
-        facts = self._facts(engine, fault)
+        facts = self._facts(engine, fault, has_successor=successor is not None)
         files = engine.end_item()
         if successor is not None and self._succession is not None:
             self._engine = engine if self._is_signalled else None
@@ -307,12 +307,14 @@ class ContinuousProgram(Program):
                 engine.fault = raised(error)
         return engine.fault if engine.exit_code is not None else None
 
-    def _facts(self, engine: Engine, fault: AttemptFailure | None) -> dict[str, Any]:
-        """Return what an item's result says of its engine."""
+    def _facts(self, engine: Engine, fault: AttemptFailure | None, *, has_successor: bool) -> dict[str, Any]:
+        """Return what an item's result says of its engine. ``crashed`` marks a fault that fails no later item."""
         assert engine.command is not None
         about: dict[str, Any] = {"item": engine.items}
         if self._why_stopped or self._is_signalled:
             about["stopped"] = self._why_stopped or "its worker was told to stop"
+        if fault is not None and not has_successor:
+            about["crashed"] = True
         warning = {} if fault is None else {"warning": fault.error[:ERROR_CHARS_MAX]}
         return {"engine": about, "seed": engine.command.seed, **warning}
 

@@ -37,6 +37,8 @@ class Original:
     """As the API lists it. None if the item has not run, so that it gets the inputs of now."""
     inputs: Mapping[str, Any] | None
     """The line of inputs in its log, if that has one."""
+    seed: int | None = None
+    """The seed in its log. An engine of continuous self-play has that of its first item."""
 
     def noted(self, name: str) -> Any:
         """Return a field of the line of inputs, or None."""
@@ -50,8 +52,11 @@ async def find_original(client: Client, item: Mapping[str, Any], number: int | N
         count, attempts = len(attempts), [attempt for attempt in attempts if attempt["attempt"] == number]
         if not attempts:
             raise Refused(f"--attempt is {number}, but the number of its attempts is {count}; see ringraft work show")
+    elif item["work_type"] == "selfplay" and isinstance(item.get("result"), dict) and "engine" in item["result"]:
+        # The attempt after an engine's crash plays other games, so it says nothing about the crash.
+        attempts = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "timeout")] or attempts
     if not item.get("runs_code") and (noted := await read_invocation(client, item["work_id"], attempts)):
-        return Original(item, noted[0], noted[1].inputs)
+        return Original(item, noted[0], noted[1].inputs, noted[1].seed)
     completed = [attempt for attempt in attempts if attempt["outcome"] == "completed"]
     return Original(item, next(reversed(completed or attempts), None), None)
 
@@ -64,6 +69,8 @@ async def find_config(client: Client, original: Original, executor: Executor) ->
         filled = original.noted("filled") or {}
         config = {**config, **{name: filled[name] for name in FILLED_FIELDS if name in filled}}
         config = {name: value for name, value in config.items() if value is not None or name == "judge"}
+        if item["work_type"] == "selfplay" and original.seed is not None:
+            config["seed"] = original.seed
     elif executor.resolve is not None:
         config = await _resolve_now(client, original, executor)
     if fault := executor.fault({name: value for name, value in config.items() if name not in TOTALS}):

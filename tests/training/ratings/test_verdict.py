@@ -73,7 +73,7 @@ def test_each_later_milestone_needs_a_clearer_win():
     earlier = [milestone(f"g{number}", "g0", 60, 0) for number in range(3, 15)]
     assert shown(narrow, run_of(30))["answer"] == "Yes"
     answer = shown([*earlier, *narrow], run_of(30))
-    assert answer["answer"] == "Not clear" and "not clearly gaining" in answer["detail"]
+    assert answer["answer"] == "Not clear" and "may be the scatter" in answer["detail"]
 
 
 def test_the_last_milestone_stands_under_its_own_generation_while_the_next_is_played():
