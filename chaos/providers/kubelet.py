@@ -71,7 +71,9 @@ class Kubelet:
     def add_node(self, name: str, gpus: int) -> None:
         capacity = {"cpu": "64", "memory": "256Gi", "pods": "100", GPU: str(gpus)}
         metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
-        self._plane.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": {"capacity": capacity}})
+        # The controller marks a lost node's Pods only if that node was ready before, and it may be lost at once.
+        status = {"capacity": capacity, "conditions": [_ready_condition()]}
+        self._plane.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
         self.nodes.add(name)
 
     def kill(self, pod: str, reason: str = "Error") -> None:
@@ -90,7 +92,7 @@ class Kubelet:
         return self._addresses[pod]
 
     def send_heartbeats(self) -> None:
-        ready = {"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": _now()}
+        ready = _ready_condition()
         for name in list(self.nodes):
             self._plane.call("PATCH", f"/api/v1/nodes/{name}/status", {"status": {"conditions": [ready]}})
 
@@ -257,6 +259,10 @@ def _close(run: Run) -> None:
     if run.container is not None:
         run.container.close()
         run.container = None
+
+
+def _ready_condition() -> Object:
+    return {"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": _now()}
 
 
 def _now() -> str:
