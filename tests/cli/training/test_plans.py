@@ -55,6 +55,15 @@ def test_a_wait_reports_that_no_worker_is_left(node, run_at, checks_without_work
     assert stderr.count("no running worker can take selfplay items (ringraft work why a)") == warnings
 
 
+def test_a_wait_reports_a_quarantine_once(node, run_at):
+    serve_items(node, item("a"))
+    node.answers["GET", "/work/capable/a"] = (200, {"items": [{"node_id": "w1"}]})
+    reasons = [{"code": "Held", "detail": "hex is in quarantine"}, {"code": "Ready", "detail": "it is next"}]
+    node.answers["GET", "/work/why/a"] = (200, {"reasons": reasons})
+    stderr = run_at(node.address, *START, "--wait")[2]
+    assert stderr.splitlines()[1:] == ["warning: hex is in quarantine (ringraft work why a)"]
+
+
 def test_a_wait_continues_when_the_items_cannot_be_listed(node, run_at):
     code, _, stderr = run_at(node.address, *START, "--wait")
     assert (code, stderr) == (0, "started l, waiting\n")
