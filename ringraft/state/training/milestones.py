@@ -1,4 +1,4 @@
-"""A *milestone* is a set of fresh games in which a run's best model plays earlier ones and the fixed agents.
+"""A *milestone* is a set of fresh games in which a run's newest best models play earlier ones and the fixed agents.
 
 Ratings add up small steps, which overstates the gain wherever Elo does not hold. A milestone measures it directly.
 
