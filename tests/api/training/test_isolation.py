@@ -210,6 +210,6 @@ async def test_a_loop_whose_games_are_all_void_fails(run, kind):
 
 async def test_a_void_final_match_does_not_fail_a_loop(run):
     await run.begin("with an end", generations=2, final_games=2, num_games=8)
-    await work(run, lambda: False, void_matches(itertools.repeat(True)), "test")
+    await work(run, lambda: False, void_matches(itertools.repeat(True)), "final")
     status = await run.get(f"/loop/status?id={run.loop}")
     assert (status["state"], status["final"], status["warning"]) == ("done", None, Naming("void"))

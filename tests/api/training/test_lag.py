@@ -174,7 +174,8 @@ async def test_max_lag_holds_and_wastes_no_game_with_rejections_failures_and_too
     await fleet.until(8)
     assert played <= fleet.trained_files
     assert await fleet.reported() == fleet.truth()
-    assert not [*of_training(run.tables), *stuck_loops(run.tables, run.api.node.settings.notify)]
+    problems = [*of_training(run.tables), *stuck_loops(run.tables, run.api.node.settings.notify)]
+    assert {problem.kind for problem in problems} <= {"items_failing"}, "a tenth of the items really fail"
     if kind == "endless":
         assert (fleet.idle_slots > 0) == (max_lag == 0)
     machine = run.api.node.replica.machine

@@ -123,7 +123,9 @@ async def test_a_trainer_that_plays_is_not_advised_to_raise_num_games_for_fewer_
 async def test_the_reason_has_the_points_and_not_the_rounds_that_were_lost(run):
     await run.loop(BOLD, 7, endless=True, num_games=400, games_per_item=100)
     detail = (await run.progress())["verdict"]["detail"]
-    assert re.match(r"Generation 6 played \d+ rounds against generation 4, for \+[\d.]+ points a game", detail), detail
+    assert re.match(r"Generations 5 to 6 played \d+ rounds against generations 3 to 4, for \+\d+ points", detail), (
+        detail
+    )
 
 
 @pytest.mark.parametrize("run", [1], indirect=True)
