@@ -14,10 +14,12 @@ from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, WARNING, Notice, Problem
 from ringraft.problems.training import Training, trainings
 from ringraft.run_key import RunKey
+from ringraft.state.model import Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
+from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.outliers import set_aside
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import settings_of
@@ -68,7 +70,10 @@ def _undecided(training: Training, loop: LoopRecord) -> Problem | None:
         return None
     void = sum(entry["errors"] or 0 for entry in undecided)
     why = f"{void:,} games without a result could have changed the outcome"
-    fix = "repair the match or its machines; ringraft loop status has its errors, and ringraft elo workers void games"
+    fix = "repair the match or the machines whose items fail; to see the void games, run ringraft elo workers"
+    for row in failures_view(training.tables, loop):
+        if row["purpose"] == Purpose.GATE.value:
+            fix = f"repair the match, whose items fail; find the cause with ringraft work reproduce {row['work_id']}"
     cause = f"{len(undecided)} of its last {len(judged)} models were not promoted, because {why}"
     return training.problem(Kind.GATE_UNDECIDED, ERROR, "cannot judge its models", cause, fix)
 
@@ -119,7 +124,7 @@ async def of_results(tables: Tables, verdicts: Verdicts, results: Results) -> li
 def _uneven(training: Training, score: float) -> Problem:
     cause = f"its models score {score:.2f} against themselves, where 0.5 is even, so its gates and ratings are wrong"
     fix = (
-        "unless ringraft elo workers names a faulty worker, give the candidate one seat in turn and the opponent all "
+        "unless one of the workers is faulty, give the candidate one seat in turn and the opponent all "
         "others, and add the game again; then, to exclude the results so far, run "
         f"ringraft elo exclude {RunKey.of(training.key).variant} --until 0s"
     )

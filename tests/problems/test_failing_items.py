@@ -1,7 +1,10 @@
 """A loop goes on without the items that fail. Its status counts them, and a lasting share of them is a problem."""
 
+import itertools
+
 import pytest
 
+from ringraft.problems.matches import of_gates
 from ringraft.state.training.failed_items import RECENT_ENDS
 from tests.api.finishing import ok
 from tests.api.training import test_controller, test_rollback
@@ -52,11 +55,26 @@ async def test_failed_items_are_counted_and_a_lasting_share_is_a_problem_until_t
     [problem] = problems(run)
     assert problem.severity == "warning" and problem.fix.endswith(f"ringraft work reproduce {newest}")
     assert problem.cause == Naming(f"3 of the last {row['ended']} self-play items", "no engine")
+    assert problem.notice.after_s == 300, "a loop that is about to fail sends one message"
     await add("mended")
     assert not problems(run)
     await work(run, lambda: promotions(run) == 3)
     [row] = await failures(run)
     assert (row["failed"], row["recent_failed"], row["is_lasting"]) == (3, 0, False) and not problems(run)
+
+
+async def test_gates_that_crashes_keep_undecided_name_an_item_to_reproduce(run):
+    async def crashes_in_turn(run, item):
+        if item["config"]["candidate"] == item["config"]["opponent"] or next(turns):
+            await run.post("/work/complete", **await run.report(item))
+        else:
+            await crashes(run, item)
+
+    turns = itertools.cycle([True, False])
+    await start(run, "endless", gate=True, judge_games=8)
+    await work(run, lambda: any(of_gates(run.tables)), crashes_in_turn, "gate")
+    [problem], [row] = of_gates(run.tables), await failures(run)
+    assert problem.kind == "gate_undecided" and problem.fix.endswith(f"ringraft work reproduce {row['work_id']}")
 
 
 async def test_the_matches_that_work_do_not_hide_those_of_a_milestone(run):
