@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 from typing import Any, cast, get_args
 
-from ringraft.api.server.leader import commit, commit_verb
+from ringraft.api.server.leader import commit, commit_verb, on_current_state
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
@@ -24,7 +23,6 @@ log = logging.getLogger(__name__)
 
 MODE = "consensus.mode"
 MEMBERSHIP = "membership.mode"
-RETRY_S = 0.05
 """The pause before retrying a change that conflicted with another one."""
 
 
@@ -113,18 +111,12 @@ def _with_setting_names(problem: Problem) -> Problem:
 
 async def _change_mode(call: Call, name: str) -> ConfigChanged:
     mode = call.body[name]
-    while True:
-        before = _mode(call, name)
-        change = SetMode(mode, before) if name == MODE else SetMembership(mode, before)
-        try:
-            changed: ConfigChanged = await commit(call, Command(change))
-        except Problem as problem:
-            if not problem.members.pop("try_again", False) or call.left_s() <= RETRY_S:
-                raise
-            await asyncio.sleep(RETRY_S)
-            continue
-        log.info("changed %s action=mode_set mode=%s by=%s", name, mode, call.principal.name)
-        return changed
+    change = SetMode if name == MODE else SetMembership
+    changed: ConfigChanged = await on_current_state(
+        call, lambda: commit(call, Command(change(mode, _mode(call, name))))
+    )
+    log.info("changed %s action=mode_set mode=%s by=%s", name, mode, call.principal.name)
+    return changed
 
 
 def _mode(call: Call, name: str) -> str:

@@ -12,7 +12,7 @@ from ringraft.api.cluster.handover import HANDOVER_SINCE, poll_voter
 from ringraft.api.cluster.health import progress_of
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.leader import submit
+from ringraft.api.server.leader import on_current_state, submit
 from ringraft.api.server.middleware import TIMEOUT_HEADER
 from ringraft.api.server.route import Answer, AnsweredElsewhere, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
@@ -93,17 +93,13 @@ async def add(call: Call) -> Reply:
 
 async def _change(call: Call, make: Callable[[int], Op], forwarded: Forwarded) -> Done:
     """Commit a change to the current voter configuration, retrying while another change is in progress."""
-    while True:
-        basis = call.node.replica.voter_table.changed_index
-        try:
-            outcome = await submit(call, Command(make(basis)), forwarded)
-            if isinstance(outcome, Reply):
-                raise AnsweredElsewhere(outcome)
-            return outcome
-        except Problem as problem:
-            if not problem.members.pop("try_again", False) or call.left_s() <= RETRY_S:
-                raise
-        await asyncio.sleep(RETRY_S)
+    replica = call.node.replica
+    outcome = await on_current_state(
+        call, lambda: submit(call, Command(make(replica.voter_table.changed_index)), forwarded)
+    )
+    if isinstance(outcome, Reply):
+        raise AnsweredElsewhere(outcome)
+    return outcome
 
 
 async def _wait_promoted(call: Call, node_id: str, until_s: float) -> None:

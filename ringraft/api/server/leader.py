@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_any, forward_to_node
@@ -25,6 +26,11 @@ from ringraft.state.model import Command, Done, Rejected
 
 ASK_LEADER_S = 1.0
 """The time that a read waits for the leader before it checks this node's replica again."""
+
+TRY_AGAIN_S = 0.05
+"""The pause before a command that was refused only for now is planned again."""
+
+T = TypeVar("T")
 
 OWN_VIEWS = frozenset(
     {"/status", "/peers", "/events", "/work/local", "/elo/sync/status"}
@@ -52,6 +58,17 @@ async def commit_verb(call: Call, verb: Verb, body: Body | None = None) -> Any:
     body = call.body if body is None else body
     value = await commit(call, call.command(verb, verb.build(body, call.principal), body), verb)
     return verb.answer(value, call.node.replica.machine, body)
+
+
+async def on_current_state(call: Call, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat an attempt that plans and commits a command, while it is rejected with ``try_again`` and time is left."""
+    while True:
+        try:
+            return await attempt()
+        except Problem as problem:
+            if not problem.members.pop("try_again", False) or call.left_s() <= TRY_AGAIN_S:
+                raise
+        await asyncio.sleep(TRY_AGAIN_S)
 
 
 async def at_leader(call: Call, consistency: Consistency = Consistency.LEADER) -> None:

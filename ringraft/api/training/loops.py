@@ -15,7 +15,7 @@ from typing import Any, cast
 import msgpack
 
 from ringraft.api.games import game_catalog, lineage_warnings, variants
-from ringraft.api.server.leader import at_leader, commit
+from ringraft.api.server.leader import at_leader, commit, on_current_state
 from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -234,6 +234,9 @@ class Loops(plans.Plans):
 
     async def recover(self, call: Call) -> LoopRecovered:
         """Take a loop back to a generation, with the settings and the code that trained it."""
+        return await on_current_state(call, lambda: self._recover(call))
+
+    async def _recover(self, call: Call) -> LoopRecovered:
         await at_leader(call)
         tables = call.node.replica.machine.tables
         name = id_of(tables, call.body["id"], is_exact=True)
@@ -257,6 +260,9 @@ class Loops(plans.Plans):
 
     async def change(self, call: Call) -> LoopChanged:
         """Change a loop's settings. They are checked together with the others, against the game's newest version."""
+        return await on_current_state(call, lambda: self._change(call))
+
+    async def _change(self, call: Call) -> LoopChanged:
         await at_leader(call)
         tables = call.node.replica.machine.tables
         name = id_of(tables, call.body["id"])

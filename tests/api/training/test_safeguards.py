@@ -16,11 +16,12 @@ from ringraft.pools.demand import ready_shapes
 from ringraft.pools.waiting import campaign_shapes
 from ringraft.problems.strength import of_ratings, of_strength
 from ringraft.state import invariants
-from ringraft.state.commands import Configure
+from ringraft.state.commands import Configure, RollBack
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 from ringraft.state.training import generations, protection
 from ringraft.state.training.decide.cost import cost_of_run
+from ringraft.training.controller import recovery
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.decline import LASTING
 from ringraft.training.ratings.statistics import expected_score
@@ -347,6 +348,22 @@ async def test_a_recovery_says_what_it_abandons_and_that_a_spent_budget_keeps_th
     assert (await toy.set(budget=9))["is_resumed"] and toy.loop.state == "ACTIVE"
     first, _, last = (await run.get("/training/progress?config=toy"))["changes"]
     assert (first["label"], last["label"]) == ("judge_games from the default to 50", "")
+
+
+async def test_a_recovery_is_planned_again_if_the_loop_moves_on_before_it_is_applied(run, toy, monkeypatch):
+    await toy.start()
+    await toy.until(3)
+    cluster, plan = run.api.node.cluster, recovery.plan
+
+    def plan_and_be_overtaken(*arguments):
+        monkeypatch.undo()
+        command = plan(*arguments)
+        cluster.append(Command(RollBack(KEY, 2)))
+        return command
+
+    monkeypatch.setattr(recovery, "plan", plan_and_be_overtaken)
+    assert (await run.post("/loop/recover", id=toy.id, to=1))["generation"] == 1
+    assert run.tables.configs[KEY].model.hex() == run.model(1)
 
 
 async def test_a_games_defaults_fill_a_request_and_give_way_to_it(run, tmp_path_factory):

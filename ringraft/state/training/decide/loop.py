@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import msgpack
 
+from ringraft.state.cluster.decide.voter import try_again
 from ringraft.state.model import LOOP_PREFIX, PENDING, Done, NewItem, Origin, Purpose, Rejected, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.add import NewItems
@@ -92,7 +93,7 @@ def change(tables: TrainingTables, op: ops.ChangeLoop, at: EntryContext) -> Deci
         return loop
     record = loop.record
     if op.basis != record.changes or (op.order is not None) != record.is_endless:
-        return Rejected("conflict", f"{op.loop_id} was changed meanwhile: send the change again")
+        return try_again(f"{op.loop_id} was changed meanwhile")
     if len(op.changes) > tables.limits.payload_bytes_max:
         return Rejected("too_large", f"the changes have {len(op.changes)} bytes, more than payload_bytes_max")
     for order in () if op.order is None else (op.order.play, op.order.train):

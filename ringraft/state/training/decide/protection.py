@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state.cluster.decide import audit
+from ringraft.state.cluster.decide.voter import try_again
 from ringraft.state.model import AuditNote, Done, Rejected
 from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decision import Decision, EntryContext, decides
@@ -71,7 +72,7 @@ def recover_loop(tables: TrainingTables, op: ops.RecoverLoop, at: EntryContext) 
     """Refuse the whole command if one of its parts would be refused."""
     record = tables.loops.get(op.loop_id)
     if record is None or op.revision != loops.revision_of(tables, record.key, record):
-        return Rejected("conflict", f"{op.loop_id} has moved on meanwhile: send the request again")
+        return try_again(f"{op.loop_id} has moved on meanwhile")
     parts = [part for part in (op.rollback, op.code, op.settings, op.exclusion, op.resume) if part is not None]
     for part in parts:
         if isinstance(trial := _DECIDERS[type(part)](tables, part, at), Rejected):
