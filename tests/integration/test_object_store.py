@@ -45,8 +45,8 @@ from ringraft.duties.store_owner import STAMPS_KEPT, FolderLeft, StoreOwner
 from ringraft.problems.files import replication
 from ringraft.rescue.backup import Writer, check
 from ringraft.rescue.live import Backups
-from ringraft.state.commands import Configure, Tick
-from ringraft.state.model import Command
+from ringraft.state.commands import Begin, Configure, Tick
+from ringraft.state.model import Command, Epoch
 from ringraft.state.training import pages
 from tests import forking
 from tests.api import fake_node
@@ -784,9 +784,17 @@ async def test_a_rehearsals_hold_is_named_with_the_step_that_ends_it(leader, end
     await played(one, "a", games := await one.put(noise(100)))
     assert "only backups" in (await run("backup", "remove", one.store.url, "--cluster-id", "c", "--yes")).stderr
     rehearsal = await leader("r-1.f")
+    rehearsal.cluster.epoch = Epoch(1, rehearsal.cluster.term)
+    rehearsal.cluster.append(Command(Begin("n1")))
+    rehearsal.node.replicator.objects = rehearsal.store
     await rehearsal.client.post("/data/pin", {"sha256": games})
     await rehearsal.round()
+    await one.client.post("/data/pin", {"sha256": await one.put(noise(7))})
     await one.round()
+    refused = await run("backup", "remove", f"{one.store.url}/{one.folder}", "--cluster-id", "c", "--yes")
+    assert "seems to be the original" in refused.stderr and await one.keys("backups")
+    [advice] = [line for line in (await rehearsal.client.get("/data/usage"))["warnings"] if one.folder in line]
+    assert "store_adopts" in advice and "backup remove" not in advice
     answer = await planned()
     [held] = answer["kept"]
     assert (answer["freed_at"], held["bytes"]) == (None, 100) and rehearsal.folder in held["owner"]

@@ -275,6 +275,10 @@ class Maker(msgspec.Struct):
     node_id: str
     generation: int
 
+    def may_be_copy_of(self, generation: int) -> bool:
+        """A restore raises the generation. The original's may have risen too since then, by a recovery."""
+        return self.generation >= max(1, generation)
+
 
 async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
     """None if the backup is damaged, or is of an earlier format."""
@@ -285,7 +289,7 @@ async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
 
 
 async def rehearsal_of(access: Access, cluster_id: str) -> tuple[Bucket, list[Backup]]:
-    """The backups of one copy of a cluster, oldest first. Raises StoreFault, also if no relative has any."""
+    """The backups of one copy of a cluster, oldest first. Raises StoreFault, also if it may be the original."""
     bucket, found = await find_backups(access)
     newest = {one.folder: one for one in reversed(found)}
     makers = {folder: await maker_of(bucket, backup) for folder, backup in newest.items()}
@@ -295,8 +299,15 @@ async def rehearsal_of(access: Access, cluster_id: str) -> tuple[Bucket, list[Ba
         fault = f"{len(folders)} folders with backups of a cluster {cluster_id}"
         raise StoreFault(f"{access.url} has {fault}, so nothing was removed; give one of these: {choices}")
     relatives = relatives_of(folders[0], await bucket.folders())
-    if not [one for folder in relatives for one in await backups_in(bucket, folder) if one.size_bytes]:
+    whole = [[one for one in await backups_in(bucket, folder) if one.size_bytes] for folder in relatives]
+    others = [await maker_of(bucket, of_folder[-1]) for of_folder in whole if of_folder]
+    if not others:
         raise StoreFault(f"{cluster_id} has the only backups of its files, so it is no rehearsal; nothing was removed")
+    own = makers[folders[0]]
+    assert own is not None
+    if not any(own.may_be_copy_of(0 if other is None else other.generation) for other in others):
+        fix = f"if another cluster has replaced it, add {folders[0]} to that one's data.store_adopts"
+        raise StoreFault(f"{cluster_id} seems to be the original, and no rehearsal; nothing was removed; {fix}")
     return bucket, await backups_in(bucket, folders[0])
 
 
