@@ -96,6 +96,7 @@ class Kind(StrEnum):
         "An item of a loop or campaign takes [far longer than usual](../training.md#slow-machines).",
     )
     ITEMS_RESTARTING = "items_restarting", Area.WORK, "An item keeps starting again from the same point."
+    WORKER_RESERVED = "worker_reserved", Area.WORK, "A worker has [made room](../queue.md#scheduling) for an hour."
     QUEUE_FULL = "queue_full", Area.WORK, "[The queue is full](../failures.md#the-queue-is-full)."
 
     FILES_MISSING = (

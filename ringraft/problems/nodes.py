@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -230,10 +230,13 @@ def unused_gpus(
     yield Problem(Kind.GPUS_UNUSED, "", WARNING, cause, fix, page_of("machines", node=names[0]), notice=notice)
 
 
-def idle_gpus(machines: Sequence[Machine], settings: NotifySettings, lockstep: str = "") -> Iterator[Problem]:
+def idle_gpus(
+    machines: Sequence[Machine], settings: NotifySettings, lockstep: str = "", reserved: Mapping[str, str] | None = None
+) -> Iterator[Problem]:
     """The GPUs that are paid for and idle. Receivers are told again when their number has doubled.
 
-    ``lockstep`` names a running loop with ``max_lag=0``, if there is one.
+    ``lockstep`` names a running loop with ``max_lag=0``, if there is one. ``reserved`` has the item for which a
+    worker (lower-case id) makes room.
     """
     count, cost, names, holders = 0, 0.0, [], []
     for one in machines:
@@ -251,6 +254,9 @@ def idle_gpus(machines: Sequence[Machine], settings: NotifySettings, lockstep: s
         fix, notice = "add work, or give the machines back: ringraft node list", Notice("idle_gpus", title, keys)
         if lockstep:
             fix = f"max_lag=0 holds self-play back; if older games will do, run ringraft loop set {lockstep} max_lag=1"
+        for name in names:
+            if large := (reserved or {}).get(name.lower()):
+                fix = f"{name} makes room for {large}: wait, or add a worker; see ringraft work list --node {name}"
         if holders:
             fix = f"an item holds one, and may still be in its setup: ringraft work logs {holders[0]}"
         yield Problem(Kind.IDLE_GPUS, "", WARNING, cause, fix, "machines", notice=notice)

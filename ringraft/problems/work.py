@@ -10,18 +10,20 @@ from typing import Any, Final
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.base.topics import page_of
-from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted
+from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.scheduling import hangs
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import is_quarantined
+from ringraft.state.queue.scheduling.reservations import reserved_workers
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
 from ringraft.state.training.timings import SELFPLAY
+from ringraft.state.waiting.explain import first_of
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 from ringraft.training.history.loops import run_or_id
@@ -31,6 +33,7 @@ SETTLE_S: Final = 5.0
 """A loop whose last attempts are running may still fail, and is then told of only once."""
 RESTARTED_MAX: Final = 1000
 """The most restarting items that one look reads."""
+HOUR_MS: Final = 3_600_000
 RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
 COPY_STARTS_S: Final = 60.0
@@ -211,6 +214,24 @@ def _holds_nothing_up(tables: Tables, item: Item, log_ms: int) -> bool:
         return False
     running = [other for other in live_items(tables, loop.loop_id) if other.is_leased]
     return len(running) > len(list(hangs.hung_among(tables, running, log_ms)))
+
+
+def long_reservations(tables: Tables, log_ms: int) -> Iterator[Problem]:
+    """The workers that leave resources idle for a large item, because one of their items does not end."""
+    if not any(log_ms - record.since_log_ms >= HOUR_MS for record in tables.reservations.values()):
+        return
+    for node_id, shape in reserved_workers(tables).items():
+        record = tables.reservations.get(node_id)
+        if record is None or (held_ms := log_ms - record.since_log_ms) < HOUR_MS:
+            continue
+        name = tables.nodes[node_id].node_id
+        running = sorted(tables.items[work_id].spec.work_id for work_id in tables.indexes.leases.get(node_id, ()))
+        cause = (
+            f"{name} has taken no smaller work for {counted(held_ms // HOUR_MS, 'hour')}, "
+            f"because {first_of(tables, shape)} waits there for the end of {listed(running) or 'its items'}"
+        )
+        fix = f"wait, add a worker of that size, or cancel one of these items; see ringraft work list --node {name}"
+        yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page_of("machines", node=name))
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

@@ -12,7 +12,7 @@ that items end, cannot divide these slots. Two rules do:
   and the odd slot moves once a turn.
 
 An item that needs the GPUs of several engines takes the first slot by these rules. That reserves the worker for it, and
-the other engines there follow.
+the other engines there follow. A job of unknown length can block that worker. After one warm-up, another then does so.
 
 The debts and the moves in progress are only the leader's memory. A new leader may move one slot too many or too few.
 """
@@ -38,7 +38,7 @@ from ringraft.state.queue.scheduling.policy import (
     share_of,
     weight_of,
 )
-from ringraft.state.queue.scheduling.reservations import reserved_workers
+from ringraft.state.queue.scheduling.reservations import may_reserve, reserved_workers
 from ringraft.state.records import ClassKey, Item, ShapeKey, class_of_shape
 from ringraft.state.tables import Tables
 from ringraft.state.training import campaign_workers, campaigns
@@ -137,7 +137,7 @@ class Slots:
         self._update_moves(tables, log_ms)
         if item.spec.id in self._moves:
             return self._moves[item.spec.id].taker
-        room = self._room(tables, item)
+        room = self._room(tables, item, log_ms - warm_up_ms)
         if (shape := room.reserved) is not None and not room.after_moves.fits(shape) and room.without_all.fits(shape):
             return _queue_of(class_of_shape(shape))
         for shape in _urgent_for(tables, room):
@@ -194,13 +194,20 @@ class Slots:
             skipped_variants=tuple(sorted(queues - ({neediest[0].variant} if not neediest[1] else set()))),
         )
 
-    def _room(self, tables: Tables, item: Item) -> _Room:
+    def _room(self, tables: Tables, item: Item, overdue_log_ms: int) -> _Room:
+        """A reservation from before ``overdue_log_ms`` counts only while no job blocks its worker."""
         assert item.grant is not None
         node_id = item.grant.node_id.lower()
         node, moves = tables.nodes.get(node_id), self._moves_on(node_id)
         stopping = [tables.items[work_id] for work_id, move in moves.items() if move.exited_log_ms is None]
         engines = [one for one in _running_on(tables, node_id) if is_continuous(tables, one)]
         reserved = reserved_workers(tables)
+
+        def should_move(other_id: str, shape: ShapeKey) -> bool:
+            record = tables.reservations.get(other_id)
+            is_overdue = record is not None and record.since_log_ms < overdue_log_ms
+            return is_overdue and _is_blocked_by_jobs(tables, other_id, shape) and may_reserve(tables, shape, node_id)
+
         return _Room(
             node_id,
             None if node is None else node.work_types,
@@ -209,7 +216,7 @@ class Slots:
             _spare_without(tables, node_id, engines),
             served={move.taker.key for move in moves.values()},
             reserved=reserved.pop(node_id, None),
-            elsewhere={class_of_shape(shape) for shape in reserved.values()},
+            elsewhere={class_of_shape(shape) for other, shape in reserved.items() if not should_move(other, shape)},
         )
 
     def _update_moves(self, tables: Tables, log_ms: int) -> None:
@@ -288,6 +295,21 @@ def _urgent_for(tables: Tables, room: _Room) -> Iterator[ShapeKey]:
         spare = room.without_this if key in room.elsewhere else room.without_all
         if campaign_workers.is_for_worker(tables, shape, spare):
             yield shape
+        elif key not in room.served and _awaits_any_claim(tables, shape):
+            yield shape
+
+
+def _awaits_any_claim(tables: Tables, shape: ShapeKey) -> bool:
+    """Return whether a due training has a trainer that will not claim. Only as an item can it be freed for others."""
+    if shape.target_node is None or shape in tables.indexes.shapes:
+        return False
+    return _is_blocked_by_jobs(tables, shape.target_node.lower(), shape)
+
+
+def _is_blocked_by_jobs(tables: Tables, node_id: str, shape: ShapeKey) -> bool:
+    """Return whether a worker would lack room even without its games, matches and trainings."""
+    of_variants = [item for item in _running_on(tables, node_id) if item.spec.new.class_key]
+    return not _spare_without(tables, node_id, of_variants).has_resources(shape)
 
 
 def _fits_beside(tables: Tables, shape: ShapeKey, engine: Item, node_id: str, slots: int) -> bool:

@@ -39,6 +39,7 @@ from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
 from tests.problems import test_failing_items, test_gpu_load, test_matches, test_stalls
+from tests.state.queue.scheduling import test_reservations
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -277,7 +278,23 @@ async def gpus(run):
         yield [*nodes.idle_gpus(machines, settings), *nodes.unused_gpus(machines, settings)]
     idle = GpuUse(0, "H100", {"percent": 0, "idle_s": 86_400, "unused_s": 0}, [])
     yield list(nodes.idle_gpus([replace(machine(), gpus=[idle])], settings, lockstep=KEY))
+    [reserved] = nodes.idle_gpus([replace(machine(), gpus=[idle])], settings, reserved={"w1": "large"})
+    assert "makes room for large" in reserved.fix
+    yield [reserved]
     yield nodes.withdrawn_gpus([machine(gpu_fault="GPU 0 has fallen off the bus")])
+
+
+@example("worker_reserved")
+async def long_reservation(run):
+    await run.claim()
+    fleet = test_reservations.Fleet("w1")
+    fleet.add("large", 4, priority=100)
+    fleet.refill("w1")
+    tables = fleet.machine.tables
+    assert not list(work.long_reservations(tables, tables.log_ms + 3_500_000))
+    [problem] = work.long_reservations(tables, tables.log_ms + 7_200_000)
+    assert all(words in problem.cause for words in ("w1", "2 hours", "large", "small-1"))
+    yield [problem]
 
 
 @example("gpus_underused")

@@ -139,6 +139,44 @@ def test_a_training_that_needs_a_whole_worker_stops_no_engine_of_another_at_any_
     assert fleet.tables.items[claimed[0]].spec.new.work_type == "training"
 
 
+@pytest.mark.parametrize("slots", [1, 4])
+def test_a_long_job_on_the_trainers_machine_does_not_stop_the_training(slots):
+    """A worker claims only for a free slot."""
+    fleet, cpus = Fleet(0), [msgpack.packb({"cpus": count}) for count in range(5)]
+    running, trainers = {"w0": [], "w1": []}, []
+    for node in running:
+        fleet.join(node, capabilities=cpus[4])
+    fleet.add_run("a", items=24, requirements=cpus[1], train={"requirements": cpus[4]})
+
+    def go_on(lease):
+        work_type = fleet.tables.items[lease[0]].spec.new.work_type
+        if work_type == "training":
+            trainers.append(fleet.tables.items[lease[0]].grant.node_id)
+            assert fleet.finish(lease) == "done"
+            return None
+        return fleet.report(lease) if work_type == "selfplay" else lease
+
+    def play_until(is_reached):
+        for _ in range(20):
+            for node, leases in running.items():
+                leases[:] = filter(None, map(go_on, leases))
+                while len(leases) < (slots if node == "w0" else 4) and (lease := fleet.claim_on(node)):
+                    leases.append(lease)
+                    fleet.starts += 1
+            fleet.advance(1)
+            if is_reached():
+                return
+        pytest.fail(f"the trainings ran on {trainers}")
+
+    play_until(lambda: any(fleet.tables.items[name].spec.new.work_type == "training" for name, _ in running["w0"]))
+    fleet.done(ops.Add(new_item("job", work_type="job", requirements=cpus[1], target_node="w0", priority=100)))
+    fleet.done(ops.Complete(*running["w0"].pop(), msgpack.packb({"model": None})))
+    running["w0"].append(fleet._started(fleet.done(ops.Claim("w0", ("job",), 1, None, None))))
+    fleet.starts = 0
+    play_until(lambda: "w1" in trainers)
+    assert fleet.starts <= 3 + 2 + 1, "the engines beside the job, two that were stopped in vain, and the training"
+
+
 @pytest.mark.parametrize(
     ("cpus", "slots", "action"),
     [(3, 3, "next"), (3, 1, "stop"), (2, 3, "stop"), (4, 2, "stop")],

@@ -362,21 +362,21 @@ def _why_busy(tables: Tables, one: Item, rejections: dict[str, str]) -> str:
     reserved = reserved_workers(tables)
     for node_id, shape in reserved.items():
         if shape == one.spec.shape:
-            first = _first_of(tables, shape)
+            first = first_of(tables, shape)
             whom = "it" if first == one.spec.work_id else f"{first}, which has the same requirements and goes first"
             message = f"{tables.nodes[node_id].node_id} is reserved for {whom}, and takes no smaller work until it fits"
             running = sorted(tables.items[name].spec.work_id for name in tables.indexes.leases.get(node_id, ()))
             return f"{message}; it still runs {_listed(running)}" if running else message
     for node_id, code in rejections.items():
         if code == RESERVED:
-            message = f"{node_id} has room, but is reserved for {_first_of(tables, reserved[node_id.lower()])}"
+            message = f"{node_id} has room, but is reserved for {first_of(tables, reserved[node_id.lower()])}"
             return f"{message}, whose turn it is: wait until that has started, or start another worker"
     busy = [node_id for node_id, code in rejections.items() if code == BUSY]
     message = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
     return f"{message}: when it has its turn, one of them takes no smaller work until it fits"
 
 
-def _first_of(tables: Tables, shape: ShapeKey) -> str:
+def first_of(tables: Tables, shape: ShapeKey) -> str:
     """Name the next item of a shape. A campaign creates its item only when that fits."""
     queued = tables.indexes.shapes.get(shape)
     first = None if queued is None else queued.ready.top()

@@ -117,7 +117,7 @@ def overtaken_shape(
         if not spare.has_resources(shape)
         and goes_first(shape, place)
         and not spare.fits_beside(own, shape)
-        and _may_reserve(tables, shape, spare.node_id)
+        and may_reserve(tables, shape, spare.node_id)
     ]
     return min(overtaken, key=lambda entry: entry[:-1])[-1] if overtaken else None
 
@@ -162,7 +162,7 @@ def _reservation_of(tables: QueueTables, shape: ShapeKey) -> ReservationRecord |
     return None
 
 
-def _may_reserve(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
+def may_reserve(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
     """Return whether the shape has no reservation, or this worker would have made room sooner than the reserved one."""
     record = _reservation_of(tables, shape)
     if record is None:
