@@ -19,8 +19,17 @@ from ringraft.state.model import Command
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import games_of, span_of, unlisted
 from ringraft.state.training.generations import ancestry_of
+from ringraft.state.training.runs import all_runs
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
+
+
+def named_source(tables: Tables, key: str, name: str) -> str | None:
+    """The run that ``name`` stands for in the ``games_from`` of the run ``key``. One of its own variant goes first."""
+    own, (game, run_name) = RunKey.of(key), RunKey.split(name)
+    if run_name and game == own.game and (namesake := RunKey.join(own.variant, run_name)) in all_runs(tables):
+        return namesake
+    return model_names.key_of(tables, name, own.variant)
 
 
 def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
@@ -28,7 +37,7 @@ def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
     settings = LoopSettings.of(config)
     if (name := settings.games_from) is None:
         return ""
-    source = model_names.key_of(tables, name, RunKey.of(key).variant)
+    source = named_source(tables, key, name)
     if source is None:
         ending = model_names.seeds_hint(tables, name, RunKey.of(key).variant) or "; `ringraft dataset list` shows them"
         raise Problem("not_found", f"/games_from {shown(name)} names no run{ending}")

@@ -7,8 +7,8 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.games import game_catalog
-from ringraft.api.training.branches import fork_point
+from ringraft.api.games import game_catalog, variants
+from ringraft.api.training.branches import fork_point, named_source
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
 from ringraft.games.loop_settings import SETTINGS, fields_where, with_defaults
@@ -20,6 +20,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.boards import share_boards
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
 from ringraft.state.training.decide.change import differences
+from ringraft.state.training.runs import all_runs, is_deleted_since
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.changes import original
@@ -57,11 +58,23 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
     generation = original(tables, run, number)
     if generation is None or (earlier := _trainer_of(tables, generation)) is None:
         trained = body.get("from", key)
-        raise Problem("not_found", f"/{KEEP} is true, but no loop that trained {trained} is on record; leave it out")
+        hint = "" if run in all_runs(tables) else variants.missing_run_hint(tables, run)
+        fault = f"/{KEEP} is true, but no loop that trained {trained} is on record"
+        raise Problem("not_found", fault + (hint if RunKey.of(run).name and hint else "; leave it out"))
     kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
     if earlier.class_key != RunKey.of(key).variant and share_boards(tables, key, earlier.key):
         kept.pop("games_from", None)  # Games do not pass between variants.
+    if (name := kept.get("games_from")) and not _still_exists(tables, earlier.key, name, generation.wall_ms):
+        del kept["games_from"]
     return filled_with(tables, kept, body)
+
+
+def _still_exists(tables: Tables, key: str, name: str, wall_ms: int) -> bool:
+    """Return whether the run whose games ``key`` took at that time has not been deleted."""
+    source = named_source(tables, key, name)
+    if source is None or RunKey.of(source).variant != RunKey.of(key).variant:
+        return False
+    return not is_deleted_since(tables, source, wall_ms)
 
 
 def filled_with(tables: Tables, kept: Mapping[str, Any], body: Mapping[str, Any]) -> dict[str, Any]:

@@ -180,7 +180,10 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
     if stopped:
         lines = [f"{loop['config']} stays {loop['state']}: {loop.get('why') or loop['error']}" for loop in stopped]
         warn(lines)
-        echo_err(f"to go on all the same: ringraft loop resume {' '.join(loop['id'] for loop in stopped)}")
+        for loop in filter(_has_spent_budget, stopped):
+            echo_err(f"to give it more: ringraft loop set {loop['id']} budget=DOLLARS")
+        if others := [loop["id"] for loop in stopped if not _has_spent_budget(loop)]:
+            echo_err(f"to go on all the same: ringraft loop resume {' '.join(others)}")
     rows, errors = await _steer_each(client, action, loops, [loop for loop in due if loop not in stopped])
     columns: dict[str, Cell] = {"ID": "id", "!RUN": "run", "STATE": "state", "!CHANGED": "is_changed"}
     render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
@@ -190,6 +193,10 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
         fix = "resume the failed ones by name" if stopped else "start others with ringraft loop start"
         raise CommandFailed(ExitCode.ERROR, f"all of these loops have ended; {fix}")
     return ExitCode.ERROR if any(row["error"] for row in rows) else ExitCode.OK
+
+
+def _has_spent_budget(loop: Report) -> bool:
+    return loop["state"] == "paused" and "of its budget" in loop["why"]
 
 
 def _has_stopped_itself(loop: Report) -> bool:

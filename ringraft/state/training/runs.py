@@ -15,5 +15,10 @@ def all_runs(tables: TrainingTables) -> set[str]:
     return {key for key in keys if key and not generations.is_remains(key)}
 
 
+def is_deleted_since(tables: TrainingTables, key: str, wall_ms: int) -> bool:
+    """Return whether the run that had this key at that time is gone. A new run may have the key now."""
+    return key in tables.deleted_runs and tables.deleted_runs[key].wall_ms >= wall_ms
+
+
 def runs_of(tables: TrainingTables, variant: str) -> list[str]:
     return sorted(key for key in all_runs(tables) if RunKey.of(key).variant == variant)

@@ -25,6 +25,7 @@ from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
 from ringraft.state.training.games import code_number, versions_of
+from ringraft.state.training.runs import is_deleted_since
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.planners.loop import Loop
@@ -83,15 +84,19 @@ def changed_since(tables: Tables, loop: LoopRecord, target: GenerationRecord) ->
 def as_it_trained(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> LoopRecord:
     """Return the loop that trained a generation, without the changes of settings that it got afterwards."""
     later = [change for change in changes.changes_after(tables, target) if change.loop_id == loop.loop_id]
-    return replace(loop, changes=msgpack.packb(_changes_for(loop, _settings_before(loop, later))))
+    return replace(loop, changes=msgpack.packb(_changes_for(loop, _settings_before(tables, loop, target, later))))
 
 
 def _settings_of(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> dict[str, Any]:
-    return _settings_before(loop, changes.changes_after(tables, target))
+    return _settings_before(tables, loop, target, changes.changes_after(tables, target))
 
 
-def _settings_before(loop: LoopRecord, later: Sequence[RunChange]) -> dict[str, Any]:
+def _settings_before(
+    tables: Tables, loop: LoopRecord, target: GenerationRecord, later: Sequence[RunChange]
+) -> dict[str, Any]:
     then = changes.settings_before(loop, later)
+    if then.get("league"):
+        then["league"] = [name for name in then["league"] if not is_deleted_since(tables, name, target.wall_ms)]
     kept = {name: value for name, value in changes.given_settings(loop).items() if not is_restored(name)}
     return {name: value for name, value in then.items() if is_restored(name)} | kept
 

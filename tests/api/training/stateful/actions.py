@@ -131,7 +131,12 @@ class User:
         if sum(not loop.is_cancelled for loop in self._ledger.loops.values()) >= LOOPS_MAX:
             raise Refused("there are enough loops")
         body = variant | self._fitting(settings) | ({"name": name} if name else {})
-        started = await self._cluster.create("/loop/start", body)
+        try:
+            started = await self._cluster.create("/loop/start", body)
+        except Refused as refusal:
+            misses_run = re.search(r"names no run|'toy.* no run that has been started", str(refusal))
+            require(not (misses_run and body.get("keep_settings")), "kept settings name a deleted run", refusal)
+            raise
         loop_id = started["id"]
         status = await self._cluster.get(f"/loop/status?id={loop_id}")
         loop = self._ledger.loops[loop_id] = Loop(loop_id, self._ledger.run(status["config"]))
@@ -164,6 +169,12 @@ class User:
     async def set_games_from(self, loop, run):
         await self.change_loop(self._loop(loop), {"games_from": None if run is None else self._run(run).key})
 
+    @action(loop=INDEX, run=st.none() | INDEX)
+    async def follow_in_league(self, loop, run):
+        if run is not None:
+            self._run(run).is_followed = True
+        await self.change_loop(self._loop(loop), {"league": [] if run is None else [self._run(run).key]})
+
     async def change_loop(self, loop, changes):
         await self._cluster.post("/loop/set", {"id": loop.id, **changes})
         await self._note_settings(loop)
@@ -172,6 +183,9 @@ class User:
         status = await self.status_of(loop)
         loop.settings.append((self._cluster.now_s, status["settings"] | {"endless": status["endless"]}))
         self._ledger.set_source(loop.run, self._ledger.runs[status["games_from"]] if status["games_from"] else None)
+        known = {key for key, run in self._ledger.runs.items() if run.is_followed}
+        followed = {member for member in status["settings"].get("league") or () if member.startswith("toy")}
+        require(followed <= known, "a league follows a run that was deleted", f"{loop.id}: {followed - known}")
 
     @action(loop=INDEX, verb=VERB)
     async def control(self, loop, verb):
@@ -194,6 +208,10 @@ class User:
         loops = [loop for loop in self._ledger.loops.values() if not loop.is_cancelled]
         before = [(await self.status_of(loop))["state"] for loop in loops]
         _, errors = await self._cluster.run_command("loop", verb, *words)
+        for advised in re.findall(r"ringraft loop resume (loop-.*)", errors):
+            for name in advised.split():
+                why = (await self.status_of(self._ledger.loops[name])).get("why") or ""
+                require("its budget" not in why, "the advice is refused", f"{errors} although {why}")
         for loop, state in zip(loops, before, strict=True):
             own = fields_of(loop.run.key)[1]
             is_seed = SEED_ENDING.subn("", own) == (name, 1)

@@ -37,6 +37,8 @@ class Run:
     abandoned: set = field(default_factory=set)
     """The models whose games its last rollback has excluded."""
     seeds: dict = field(default_factory=dict)
+    is_followed: bool = False
+    """Whether a user has named it in a league. That does not pass to a new run of its name."""
     is_hurt: bool = False
     """Whether it has had a fault of its own since it was last seen to advance. Only then may its loops fail."""
 
