@@ -20,6 +20,7 @@ from ringraft.client.artifacts import group_items
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
+from ringraft.client.files import Files
 from ringraft.client.items import Items
 from ringraft.client.records import FINAL
 
@@ -107,6 +108,8 @@ async def rerun(
     if old := await runs.voters_before(client, RERUNS_SINCE):
         detail = f"a rerun is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
         raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
+    for item in earlier if resume else ():
+        await _check_checkpoint(client, item)
     configs, warnings = await _configs(client, earlier, changes, progress)
     by_id = await _related(client, earlier)
     new_ids = _new_ids(earlier, by_id, changes.fields.get("work_id"))
@@ -142,6 +145,14 @@ async def rerun(
                     f"to keep the changes and the checkpoint of that one, cancel {answer['work_id']} and rerun {later}"
                 )
     return added, list(dict.fromkeys(warnings))
+
+
+async def _check_checkpoint(client: Client, item: Item) -> None:
+    """Raises ValueError. Each attempt would hold its slot for minutes while it waits for the files."""
+    for sha256 in (item.get("checkpoint") or {}).get("files", ())[:1]:
+        if await Files(client).is_missing(sha256):
+            fault = f"the checkpoint of {item['work_id']} was deleted, has expired, or is on no running node"
+            raise ValueError(f"{fault}; rerun that item without --resume")
 
 
 async def _related(client: Client, earlier: Sequence[Item]) -> dict[str, Item]:

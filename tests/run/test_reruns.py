@@ -78,6 +78,20 @@ def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_
     assert "work rerun s-2.3 --workdir" in cluster.cli("work", "retry", "s-2.3").stderr
 
 
+def test_a_rerun_does_not_wait_for_a_checkpoint_that_is_gone(cluster):
+    program = ("sh", "-c", 'echo gone > "$RINGRAFT_CHECKPOINT_DIR/step"; exit 1')
+    cluster.cli("run", "--id", "lost", "--max-attempts", 1, "--wait", "--", *program, code=3)
+    [first, *_] = answer(cluster, "show", "lost")["checkpoint"]["files"]
+
+    def is_refused():
+        for path in cluster.directory.rglob(f"{first}*"):
+            path.unlink(missing_ok=True)
+        return cluster.get("n1", f"/data/file/{first}?anywhere=true").status == 404
+
+    eventually(is_refused)
+    assert "without --resume" in cluster.cli("work", "rerun", "lost", "--resume", code=2).stderr
+
+
 def test_a_rerun_needs_a_finished_item_and_the_right_to_run_code(cluster):
     cluster.cli("run", "--id", "later", "--not-before", "+1h", "--", "true")
     cluster.cli("run", "--id", "after", "--group", "later", "--depends-on", "later", "--", "true")

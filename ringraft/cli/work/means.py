@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from statistics import stdev
+from collections.abc import Iterable, Mapping, Sequence
+from statistics import fmean, stdev
 from typing import Any
 
 import click
@@ -33,13 +33,17 @@ def means_of(table: Table, over: Sequence[str], sorted_by: str | None) -> dict[s
     groups = []
     for values, rows in members.items():
         counted = [row for row in rows if row["state"] == "COMPLETED" and not row["diverged"]]
+        repeats: dict[tuple[Any, ...], list[Mapping[str, Any]]] = {}
+        for row in counted:
+            repeats.setdefault(tuple(row[name] for name in over), []).append(row)
         group = {
             "parameters": dict(zip(shared, values, strict=True)),
             "work_ids": [row["work_id"] for row in rows],
             "counted": len(counted),
             "diverged": sum(row["diverged"] for row in rows),
             "with_other_code": sum(_has_other_code(table, row) for row in counted),
-            "values": {name: _statistics([row[name] for row in counted]) for name in reported},
+            "repeated": len(counted) - len(repeats),
+            "values": {name: _statistics(repeats.values(), name) for name in reported},
         }
         groups.append(group)
     if sorted_by in reported:
@@ -63,8 +67,10 @@ def _rank(mean: float | None, sign: int) -> tuple[bool, float]:
     return mean is None, sign * (mean or 0)
 
 
-def _statistics(cells: Sequence[Any]) -> dict[str, Any]:
-    values = [float(cell) for cell in cells if isinstance(cell, int | float)]
+def _statistics(repeats: Iterable[Sequence[Mapping[str, Any]]], name: str) -> dict[str, Any]:
+    """The items of one seed are not independent, so their mean counts once."""
+    numbers = ([row[name] for row in rows if isinstance(row[name], int | float)] for rows in repeats)
+    values = [fmean(of_seed) for of_seed in numbers if of_seed]
     statistics: dict[str, Any] = dict.fromkeys(STATISTICS) | {"count": len(values)}
     if len(values) >= scatter.RUNS_MIN:
         interval = scatter.mean_of(values)
@@ -119,5 +125,5 @@ def _interval_text(statistics: Mapping[str, Any] | None) -> str | None:
 
 
 def _note(group: Mapping[str, Any]) -> str | None:
-    counts = {"diverged": group["diverged"], "with other code": group["with_other_code"]}
+    counts = {"diverged": group["diverged"], "with other code": group["with_other_code"], "repeated": group["repeated"]}
     return ", ".join(f"{count} {what}" for what, count in counts.items() if count) or None
