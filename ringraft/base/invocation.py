@@ -25,11 +25,11 @@ RANGES_MAX: Final = 2000
 """The positions of a window that has more gaps are not noted."""
 MISSING_MAX: Final = 100
 
-_START: Final = "ringraft: (inputs|command|seed|request):"
+_START: Final = "ringraft: (inputs|command|seed|request|played):"
 _START_BYTES_MAX: Final = len("ringraft: command:")
 _LINE: Final = re.compile(rf"^{_START} (.*)$", re.MULTILINE)
 _LOOKALIKE: Final = re.compile(f"({_START}) ".encode())
-_SEED: Final = re.compile(r"[0-9]{1,10}")
+_NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _HASHES: Final = Array(String(64, 64, "^[0-9a-f]{64}$"), INTEGER_MAX)
 _INPUTS: Final = Checker(
     Object(
@@ -54,6 +54,8 @@ class Invocation:
     seed: int | None = None
     request: str | None = None
     """The stage's fields in the line of a warm command, as JSON."""
+    earlier_games: int = 0
+    """Those that a program of continuous self-play had played under earlier items."""
 
 
 def inputs_line(inputs: Mapping[str, Any]) -> str:
@@ -70,6 +72,11 @@ def command_lines(arguments: Sequence[str], seed: int | None, request: Mapping[s
         fields = {name: _ends_of(value) if isinstance(value, list) else value for name, value in request.items()}
         lines.append(f"ringraft: request: {_cut(json.dumps(fields))}")
     return "\n".join(lines)
+
+
+def played_line(earlier_games: int) -> str:
+    """Return the line that follows those of the command, if the program goes on from earlier items."""
+    return f"ringraft: played: {earlier_games}"
 
 
 def as_text(output: bytes, earlier: bytes) -> bytes:
@@ -95,8 +102,8 @@ def parse(log: str) -> Invocation | None:
             last.setdefault(kind, text)
     if inputs is None:
         return None
-    seed = int(last["seed"]) if _SEED.fullmatch(last.get("seed", "")) else None
-    return Invocation(inputs, last.get("command"), seed, last.get("request"))
+    seed, played = (int(last[kind]) if _NUMBER.fullmatch(last.get(kind, "")) else None for kind in ("seed", "played"))
+    return Invocation(inputs, last.get("command"), seed, last.get("request"), played or 0)
 
 
 def shell_line(arguments: Sequence[str]) -> str:

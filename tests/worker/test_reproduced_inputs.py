@@ -1,7 +1,10 @@
 """Without a log that names an attempt's inputs, ``work reproduce`` uses only those that are certain."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from ringraft.base import invocation
 from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.files.window import Windows
 from ringraft.worker.reproduce.inputs import InputsGone, Original, find_config, find_state, find_window
@@ -53,3 +56,21 @@ async def test_a_window_with_fewer_games_is_not_used(items, inputs, fault):
     training = item("training", window={"first": 0, "end": 3, "born": 1, "items": items, "files": items})
     with pytest.raises(InputsGone, match=fault):
         await find_window(Windows(None, Answers(page), ""), Original(training, ATTEMPT, inputs))
+
+
+@pytest.mark.parametrize(
+    ("outcome", "result", "games"),
+    [
+        ("failed", None, 700 + 256),
+        ("completed", {"games": 55, "engine": {"item": 3}, "warning": "segfault"}, 755 + 256),
+        ("completed", {"games": 300, "engine": {"item": 3}}, 256),
+    ],
+)
+async def test_an_engines_crash_is_repeated_with_the_games_that_led_to_it(outcome, result, games):
+    log = "\n".join(
+        [invocation.inputs_line({}), invocation.command_lines(["play"], 7, None), invocation.played_line(700)]
+    )
+    noted, item = invocation.parse(log), {"work_type": "selfplay", "config": {"num_games": 256}, "result": result}
+    original = Original(item, {"outcome": outcome}, noted.inputs, noted.seed, noted.earlier_games)
+    config = await find_config(None, original, SimpleNamespace(fault=lambda config: None))
+    assert config == {"num_games": games, "seed": 7}

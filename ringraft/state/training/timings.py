@@ -96,14 +96,16 @@ def _hashed(*parts: object) -> int:
 def shows_speed(tables: TrainingTables, item: Item) -> bool:
     """Return whether a completed item's time was that of its games.
 
-    It was not if the program was stopped, or if it is an engine that had only begun its first games.
+    It was not if the program was stopped or has crashed, or if it is an engine that had only begun its first games.
     """
     games = games_counted(tables, item)
     if games is None:
         return True
     assert item.end is not None
-    engine = unpacked_map(item.end.result).get("engine")
-    return games > 0 and isinstance(engine, dict) and engine.get("item") != 1 and "stopped" not in engine
+    result = unpacked_map(item.end.result)
+    if not games or not isinstance(engine := result.get("engine"), dict):
+        return False
+    return engine.get("item") != 1 and "stopped" not in engine and "warning" not in result
 
 
 def time_completed(tables: TrainingTables, item: Item, at: EntryContext) -> dict[RecordId, Any]:

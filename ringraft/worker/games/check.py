@@ -417,8 +417,6 @@ class _Trial:
         name = self._named(FULL_LOAD if options.full_load else TIMING)
         loop_games = timing.loop_item_games(self._game)
         sizes = timing.sizes_to_time(loop_games, with_larger=may_advise) if takes_size else [loop_games]
-        if declared.continuous:  # Its start counts only once in a loop, so the longest item tells most.
-            sizes = [size for size in timing.sizes_to_time(loop_games, with_larger=True) if size >= loop_games]
         limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * self._selfplay_s)
         slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", self._gpus_of("selfplay"))]
         errors: dict[int, str] = {}
@@ -436,8 +434,10 @@ class _Trial:
         started = time.monotonic()
         try:
             by_size = {}
+            if declared.continuous:
+                by_size = await timing.time_engine(play, loop_games, limit_s)
             # A worker starts a warm command only once, so its first item is not timed.
-            if not declared.warm or await play(sizes[0], math.inf if options.full_load else limit_s):
+            elif not declared.warm or await play(sizes[0], math.inf if options.full_load else limit_s):
                 by_size = await timing.time_sizes(play, sizes, loop_games, limit_s, needs_rate=bool(options.full_load))
             if options.full_load and loop_games in by_size and not declared.continuous:
                 by_size[loop_games] = await timing.repeat(play, loop_games, by_size[loop_games], options.full_load_s)
@@ -460,12 +460,16 @@ class _Trial:
             return Step(name, "skipped", "no item was completed in time")
         if not at_once:
             return Step(name, "ok", timing.summary(by_size))
-        item = timing.at_size(by_size, max(by_size) if self._game.is_continuous else loop_games)
+        game_s = timing.at_size(by_size, loop_games).game_s
         model = "with a model" if has_model else "without a model"
         detail = f"{timing.summary(by_size)} {model}; items at once: {at_once}"
         if loop_games not in by_size:
             detail += f"; the rate for a loop's {loop_games:,} games is an estimate: raise --play-s to measure it"
-        result = {"games_per_hour": round(3600 * at_once / item.game_s, 1), "games_per_item": loop_games}
+        if self._game.is_continuous:
+            game_s = timing.fit(list(by_size.values())).game_s or game_s
+            if len(by_size) == 1:
+                detail += "; the rate includes the warm-up, and so is too low: raise --play-s to measure it"
+        result = {"games_per_hour": round(3600 * at_once / game_s, 1), "games_per_item": loop_games}
         return Step(name, "ok", detail, result=result)
 
     async def _play_at_once(

@@ -113,6 +113,19 @@ async def time_sizes(
     return by_size
 
 
+async def time_engine(play: Play, loop_games: int, limit_s: float) -> dict[int, Timing]:
+    """Play an item of continuous self-play, and then the longest one that surely fits ``limit_s``.
+
+    A loop pays the warm-up only once, so the engine's rate is that of the second item's further games.
+    """
+    if (first := await play(loop_games, math.inf)) is None:
+        return {}
+    left_s = limit_s - first.seconds
+    size = min(GAMES_MAX, loop_games * min(GROWTH**2, int(left_s / first.seconds)))
+    longer = await play(size, left_s) if size > first.games else None
+    return {loop_games: first} if longer is None else {loop_games: first, size: longer}
+
+
 async def repeat(play: Play, size: int, first: Timing, wanted_s: float) -> Timing:
     """Repeat a short item for about half of ``wanted_s``, so that chance counts for little. Return the mean timing."""
     timings = [first]

@@ -207,6 +207,8 @@ class ContinuousProgram(Program):
         started_with = engine.command or command
         if self.context.logs_commands:
             self._log.announce(invocation.command_lines(started_with.arguments, started_with.seed, None))
+            if engine.earlier_games:
+                self._log.announce(invocation.played_line(engine.earlier_games))
         if self.context.recording is not None:
             self.context.recording.seed = command.seed
         if self.context.checks_inputs:

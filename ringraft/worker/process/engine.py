@@ -54,6 +54,8 @@ class Engine:
         self.command: Command | None = None
         """The one that it was started with."""
         self.items = 0
+        self.earlier_games = 0
+        """Those of its items that have ended."""
         self.files: list[Announced] = []
         self.fault: AttemptFailure | None = None
         """The first of its lines that was wrong."""
@@ -127,6 +129,7 @@ class Engine:
 
     def end_item(self) -> list[Announced]:
         """Return the files so far, which the caller moves away. Further output waits for the next item."""
+        self.earlier_games += self.games
         files, self.files, self._size_bytes, self._log = self.files, [], 0, None
         return files
 

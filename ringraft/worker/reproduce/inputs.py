@@ -12,6 +12,7 @@ from typing import Any, Final
 from ringraft.base.endings import ArgumentError
 from ringraft.client import ApiError, Client, Queue
 from ringraft.client.output import read_invocation
+from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.manifest import TOTALS
 from ringraft.worker.attempt.given import FILLED_FIELDS, Given
 from ringraft.worker.executors import Executor
@@ -39,6 +40,18 @@ class Original:
     """The line of inputs in its log, if that has one."""
     seed: int | None = None
     """The seed in its log. An engine of continuous self-play has that of its first item."""
+    earlier_games: int = 0
+    """Those that such an engine had played under earlier items."""
+
+    @property
+    def games_before_fault(self) -> int:
+        """The games after which an engine failed. 0 for any other program, and for an engine without a fault."""
+        result = self.item.get("result")
+        if self.attempt is not None and self.attempt["outcome"] in ("failed", "timeout"):
+            return self.earlier_games
+        if isinstance(result, dict) and "engine" in result and result.get("warning"):
+            return self.earlier_games + int(result["games"])
+        return 0
 
     def noted(self, name: str) -> Any:
         """Return a field of the line of inputs, or None."""
@@ -56,7 +69,7 @@ async def find_original(client: Client, item: Mapping[str, Any], number: int | N
         # The attempt after an engine's crash plays other games, so it says nothing about the crash.
         attempts = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "timeout")] or attempts
     if not item.get("runs_code") and (noted := await read_invocation(client, item["work_id"], attempts)):
-        return Original(item, noted[0], noted[1].inputs, noted[1].seed)
+        return Original(item, noted[0], noted[1].inputs, noted[1].seed, noted[1].earlier_games)
     completed = [attempt for attempt in attempts if attempt["outcome"] == "completed"]
     return Original(item, next(reversed(completed or attempts), None), None)
 
@@ -71,6 +84,8 @@ async def find_config(client: Client, original: Original, executor: Executor) ->
         config = {name: value for name, value in config.items() if value is not None or name == "judge"}
         if item["work_type"] == "selfplay" and original.seed is not None:
             config["seed"] = original.seed
+        if games := original.games_before_fault:
+            config["num_games"] = min(GAMES_MAX, games + config.get("num_games", 1))
     elif executor.resolve is not None:
         config = await _resolve_now(client, original, executor)
     if fault := executor.fault({name: value for name, value in config.items() if name not in TOTALS}):

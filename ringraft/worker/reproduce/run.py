@@ -137,6 +137,11 @@ class Reproduction:
         """Download and place every input, and return the item as its program gets it."""
         original, executor, run = self._original, self._executor, self._context.run
         config = await find_config(self._client, original, executor)
+        if original.inputs is not None and (games := original.games_before_fault):
+            self._options.on_note(
+                f"the program failed after {games:,} games, so it now plays up to {config['num_games']:,}; "
+                "it gets only this item's model, so a fault in the change of models will not show"
+            )
         item, dataset = {**original.item, "config": config}, original.item.get("game_dataset") or {}
         missing = original.noted("missing") or []
         windows, listing, state = Windows(self._staging, self._client, ""), None, None

@@ -146,3 +146,33 @@ def test_full_load_is_measured_at_the_declared_size(tmp_path, monkeypatch):
     games = timing.loop_item_games(manifest.load(tmp_path))
     assert report.steps[-1].result["games_per_item"] == games > 256
     assert [played for played, _ in items[-2:]] == [games, games]
+
+
+@pytest.mark.parametrize("game_s", [20, 2400])
+async def test_an_engines_rate_leaves_out_its_warm_up_and_no_item_is_thrown_away(game_s):
+    async def play(games, left_s):
+        seconds = game_s * (0.7 + games / 256)
+        assert seconds <= left_s
+        return timing.Timing(games, seconds)
+
+    by_size = await timing.time_engine(play, 256, timing.LIMIT_RUNS * 0.7 * game_s)
+    assert timing.fit(list(by_size.values())).game_s == pytest.approx(game_s / 256)
+
+
+ENGINE = """
+import itertools, json, os, pathlib, sys, threading
+for number in itertools.count():
+    pathlib.Path(sys.argv[1], str(number)).write_bytes(os.urandom(8))
+    print(json.dumps({"file": str(number), "games": 64}), flush=True)
+    threading.Event().wait(0.05)
+"""
+
+
+def test_an_engine_without_time_for_a_second_item_says_that_its_rate_is_too_low(tmp_path, monkeypatch):
+    monkeypatch.setattr(timing, "LIMIT_RUNS", 0)
+    (tmp_path / "play.py").write_text(ENGINE)
+    stage = f'{{command: [{sys.executable}, -S, play.py, "{{out}}"], continuous: true, parallel_games: 256}}'
+    (tmp_path / "game.yaml").write_text(f"name: toy\nselfplay: {stage}\n")
+    options = check.Options(lambda name: None, lambda output: None, full_load=[()], full_load_s=0.001)
+    step = check.check(tmp_path, options).steps[-1]
+    assert step.state == "ok" and step.result["games_per_hour"] > 0 and "includes the warm-up" in step.detail
