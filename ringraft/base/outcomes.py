@@ -72,6 +72,10 @@ def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str
         return f"at least {low}{unit}"
     if elo["low"] == -ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
         return f"at most {high}{unit}"
+    if elo["high"] == ELO_SHOWN_MAX:
+        return f"{value}{unit} ({low} or more)"
+    if elo["low"] == -ELO_SHOWN_MAX:
+        return f"{value}{unit} ({high} or less)"
     return f"{value}{unit} ({low} to {high})"
 
 
@@ -139,8 +143,9 @@ def answer_text(verdict: Mapping[str, Any]) -> str:
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """That answer, and its reason."""
-    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)) and not verdict.get("mean_score"):
-        return str(verdict["detail"])
+    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)):
+        score = verdict.get("mean_score")
+        return str(verdict["detail"]) + (f" Its mean score is {score_text(score)}." if score else "")
     return f"{answer_text(verdict)}. {verdict['detail']}"
 
 

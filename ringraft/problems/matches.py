@@ -125,7 +125,7 @@ def _uneven(training: Training, score: float) -> Problem:
     cause = f"its models score {score:.2f} against themselves, where 0.5 is even, so its gates and ratings are wrong"
     fix = (
         "unless one of the workers is faulty, give the candidate one seat in turn and the opponent all "
-        "others, and add the game again; then, to exclude the results so far, run "
+        "others, and add the game again; once the matches that wait or run now have ended, exclude all results with "
         f"ringraft elo exclude {RunKey.of(training.key).variant} --until 0s"
     )
     return training.problem(Kind.MATCH_UNEVEN, ERROR, "has uneven matches", cause, fix)

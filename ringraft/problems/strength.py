@@ -76,7 +76,7 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
             Kind.NOT_IMPROVING, WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
         )
     rejected = last_rejected(tables, loop)
-    collapsed = _far_weaker(loop, rejected)
+    collapsed = _far_weaker(tables, loop, rejected)
     if len(collapsed) >= COLLAPSED_MIN and _lacks_check(tables, key) and not _is_being_handled(training):
         cause = f"every model since generation {collapsed[-1].get('number', 0)} "
         cause += f"has scored at most {COLLAPSED_SCORE_MAX:.0%} in its gate"
@@ -108,7 +108,7 @@ def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
     advised = 0
     if (fall := protection.fall_of(tables, loop.key)) is not None:
         advised, _ = _last_good(tables, loop, fall.strongest)
-    elif len(_far_weaker(loop, last_rejected(tables, loop))) >= COLLAPSED_MIN:
+    elif len(_far_weaker(tables, loop, last_rejected(tables, loop))) >= COLLAPSED_MIN:
         advised, _ = _last_good(tables, loop, _best_generation(tables, loop.key))
     generation = generations.generation(tables, loop.key, advised)
     if generation is not None and protection.can_go_back_to(tables, generation):
@@ -120,11 +120,12 @@ def _best_generation(tables: Tables, key: str) -> int:
     return generations.number_of(tables, key, tables.configs[key].model) if key in tables.configs else 0
 
 
-def _far_weaker(loop: LoopRecord, rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _far_weaker(tables: Tables, loop: LoopRecord, rejected: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     scored = (one for one in rejected if one.get("score") is not None and not one.get("is_undecided"))
     players = players_of(loop.class_key)
     routed = takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored)
-    return list(takewhile(lambda one: not is_slight(one), routed))
+    run_lead = protection.lead_points(tables, loop.key)
+    return list(takewhile(lambda one: not is_slight(one, run_lead), routed))
 
 
 def _fall_text(loop: LoopRecord, fall: Check) -> str:
@@ -146,6 +147,11 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
         if loop.why.startswith(safeguards.COLLAPSED_AND):
             cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
     fix = _way_back(training, number)
+    fork_point = generations.ancestry_of(training.tables, loop.key).forked_from
+    if fork_point is not None and number <= fork_point[1] and not changed and not loop.has_ended:
+        # A recovery would keep the settings with which the fork began.
+        command = f"ringraft loop cancel {run_or_id(training.tables, loop)}"
+        fix = f"it has only fallen since its fork, so fork again with other settings, and run {command}"
     if rise_elo := protection.rise_elo(training.tables, training.key):
         cause += f", but its models are rising by an estimated {rise_elo} Elo a generation"
         if training.is_running:

@@ -214,7 +214,7 @@ class VerdictLead(Interval):
 
 class Verdict(Words):
     lead: NotRequired[VerdictLead]
-    """The figure to show beside the answer: the gain, or the recent step if that says more."""
+    """The figure to show beside the answer: the gain, or the recent step if that says more. Not after a `fall`."""
     mean_score: NotRequired[MeanPoints]
     """In a game of one player: that of the best model, or else of the newest earlier one that has played."""
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]

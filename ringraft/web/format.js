@@ -43,8 +43,12 @@ export const isOneBound = ({ value, low, high }) =>
 
 /** The Elo of a score and its interval: "+120" and " (+55 to +186)", or "at least +687" and nothing. */
 export function eloParts({ value, low, high }) {
-  if (!isOneBound({ value, low, high })) return [signed(value), ` (${signed(low)} to ${signed(high)})`];
-  return [high === ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
+  if (isOneBound({ value, low, high })) {
+    return [high === ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
+  }
+  if (high === ELO_SHOWN_MAX) return [signed(value), ` (${signed(low)} or more)`];
+  if (low === -ELO_SHOWN_MAX) return [signed(value), ` (${signed(high)} or less)`];
+  return [signed(value), ` (${signed(low)} to ${signed(high)})`];
 }
 
 /** Mean points and their interval: "54.2" and " (48.1 to 60.3)". */

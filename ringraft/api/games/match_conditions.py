@@ -200,7 +200,7 @@ def _of_last_change(tables: Tables, key: str, game: Description) -> list[str]:
     used = {changes.PARAMS_PREFIX + name for name in game.match_params or ()}
     if not (found := [one for one in changes.differences_in(made[-1]) if one.name in used]):
         return []
-    fix = f"to drop those, run ringraft elo exclude {loop.class_key} --until 0s"
+    fix = f"to drop those, let its present matches end, and run ringraft elo exclude {loop.class_key} --until 0s"
     return [f"its matches have changed {changes.text_of(found)}, and the earlier results still count; {fix}"]
 
 

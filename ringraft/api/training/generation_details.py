@@ -52,7 +52,7 @@ async def list_details(call: Call) -> DetailedGenerations:
     rows: list[GenerationDetails] = []
     for row in page["items"]:
         number = row["generation"]
-        rating = line.rated.get(row["model"])
+        rating = line.rating_of(row["model"])
         details = trained.get(row["model"], UNTRAINED)
         training = original(tables, key, number)
         rows.append(
@@ -128,7 +128,7 @@ async def compare(call: Call) -> GenerationsCompared:
 
 
 def _rated(line: Line, key: str, number: int, model: str) -> RatedGeneration:
-    rating = line.rated.get(model)
+    rating = line.rating_of(model)
     return {
         "config": key,
         "generation": number,

@@ -77,6 +77,11 @@ def stopped_at(loop: LoopRecord, cause: StopCause) -> int:
     return dict(loop.stops).get(cause, 0)
 
 
+def lead_points(tables: TrainingTables, key: str) -> float:
+    """Return the lead that a run has earned in a game for points, or 0."""
+    return tables.strengths[key].strength.lead_points if key in tables.strengths else 0.0
+
+
 def stop_cause(loop: LoopRecord) -> StopCause | None:
     """Return why the loop has paused itself, while that pause lasts."""
     return loop.stops[-1][0] if loop.why and loop.stops and not loop.has_ended else None

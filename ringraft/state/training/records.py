@@ -262,6 +262,12 @@ class Strength:
     """With a plateau: what the recent generations have gained."""
     is_first_outclassed: Annotated[bool, Since(12)] = False
     """The run's first model no longer scores in milestones."""
+    lead_millionths: Annotated[int, Since(12)] = 0
+    """In a game for points: the largest sure lead of its models over the anchor or its first model."""
+
+    @property
+    def lead_points(self) -> float:
+        return self.lead_millionths / 1_000_000
 
 
 @record

@@ -36,7 +36,7 @@ def advance(tables: Tables, key: str) -> NoteCheck | None:
     """Return the command that starts a check, follows it, or ends the fall that it found."""
     check, strength = protection.check_of(tables, key), protection.strength_of(tables, key)
     if check is not None and check.step:
-        followed = _follow(tables, check)
+        followed = _follow(tables, key, check)
         return None if followed == check else NoteCheck(key, check, followed)
     if strength is None:
         return None
@@ -86,7 +86,7 @@ def _watch_rise(tables: Tables, loop: LoopRecord, strength: Strength, fall: Chec
     return NoteCheck(loop.key, fall, replace(fall, step=work_id, rise_between=(older, newer)), step)
 
 
-def _follow(tables: Tables, check: Check) -> Check:
+def _follow(tables: Tables, key: str, check: Check) -> Check:
     step = tables.item(check.step)
     if step is None:
         return replace(check, step="", rise_elo=0)
@@ -104,7 +104,8 @@ def _follow(tables: Tables, check: Check) -> Check:
             check, step="", rise_elo=round(match["elo"]["value"] / (newer - older)) if result["passed"] else 0
         )
     record = (match["losses"], match["draws"], match["wins"])
-    fall_elo = round(match["elo"]["low"]) if result["passed"] and not decline.is_slight(match) else 0
+    is_fall = result["passed"] and not decline.is_slight(match, protection.lead_points(tables, key))
+    fall_elo = round(match["elo"]["low"]) if is_fall else 0
     return replace(check, step="", fall_elo=fall_elo, record=record)
 
 

@@ -13,10 +13,11 @@ from ringraft.state.training import generations, protection
 from ringraft.state.training.boards import game_of_variant
 from ringraft.training import catalog
 from ringraft.training.history.lines import Line, run_of
-from ringraft.training.ratings import decline
+from ringraft.training.ratings import decline, points
 from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.verdict import has_outclassed_first
 
+LEAD_MILLIONTHS_MAX: Final = 2**62
 AGENTS_MAX: Final = 64
 """The most named agents that are listed as distant; as many as a game can have."""
 
@@ -49,12 +50,24 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
         strength = _with_trends(strength, found, elos)
     if tables.version >= protection.OUTCLASSED_SINCE:
         strength = replace(strength, is_first_outclassed=has_outclassed_first(line.ratings, run_of(line)))
-    if not found.is_suspect:
+        agents = [line.rated[one.model.hex()].model for one in rated]
+        lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
+        strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
+        if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
+            strength = replace(strength, is_suspect=False)
+    if not strength.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]
     earlier = [one.number for one in peers if one.number < suspects[-1]] or list(elos)[: -decline.LASTING]
     reference = min(earlier, key=lambda number: abs(elos[number] - found.peak_elo))
     return replace(strength, suspects=tuple(suspects), reference=reference)
+
+
+def _has_lost_few_points(line: Line, agents: Sequence[str], peak_elo: float, run_lead: float) -> bool:
+    """Return whether the newest models' games against those of the peak already show that a check would not count."""
+    newest, earlier = agents[-decline.LASTING :], agents[: -decline.LASTING]
+    of_peak = {agent for agent in earlier if line.ratings.elo_of(agent) >= peak_elo - decline.WOBBLE_ELO}
+    return decline.is_slight({"points": points.among(line.ratings, newest, of_peak)}, run_lead)
 
 
 def _with_trends(strength: Strength, assessment: decline.Assessment, elos: Mapping[int, float]) -> Strength:
@@ -71,7 +84,7 @@ def _rated_since(tables: Tables, key: str, line: Line, start: int) -> list[Gener
     numbers = [number for number in generations.numbers(tables, key) if number >= start]
     records = (generations.generation(tables, key, number) for number in numbers)
     abandoned = generations.ancestry_of(tables, key).abandoned
-    rated = (one for one in records if one is not None and one.model.hex() in line.rated)
+    rated = (one for one in records if one is not None and line.rating_of(one.model.hex()))
     return [one for one in rated if not generations.is_within(abandoned, one.number)]
 
 
@@ -81,7 +94,7 @@ def _bests(tables: Tables, key: str, line: Line, newest: int) -> dict[str, Gener
     were_best = {config.model, *config.former}
     bests: dict[str, GenerationRecord] = {}
     for one in protection.line_to(tables, key, newest):
-        if one.model in were_best and one.model.hex() in line.rated:
+        if one.model in were_best and line.rating_of(one.model.hex()):
             bests.setdefault(line.rated[one.model.hex()].model, one)
     return bests
 
@@ -120,7 +133,7 @@ def _opponents(tables: Tables, key: str, line: Line) -> dict[str, str]:
     variant = RunKey.of(key).variant
     game = game_of_variant(tables, variant) or catalog.named(RunKey.of(variant).board_type)
     agents.sort(key=lambda agent: agent not in game.agents)
-    rated = {line.rated[model].model: model for model in models if model in line.rated}
+    rated = {line.rated[model].model: model for model in models if line.rating_of(model)}
     return rated | {agent: agent for agent in agents[:AGENTS_MAX]}
 
 

@@ -132,7 +132,7 @@ def _hours(duration_ms: int) -> float:
 
 def measured_models(line: Line) -> list[str]:
     """The models that have rating games, oldest first. Gate games alone flatter a model."""
-    own = [model for model in line.generations if model in line.rated and model not in line.abandoned]
+    own = [model for model in line.generations if line.rating_of(model) and model not in line.abandoned]
     if (confirmed := [model for model in own if not line.rated[model].is_provisional]) or line.best not in line.rated:
         return confirmed
     # Only gate games reach the anchor, but the models may have played each other.

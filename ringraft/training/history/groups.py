@@ -98,6 +98,14 @@ class Scale:
                 return Result(entry, generation, rating.model, score.value, (score.high - score.low) / 2)
         return None
 
+    def unmeasured(self, result: Result, length: int) -> int | None:
+        """Return the generation of the run's best model at that length, if only an older one has a score."""
+        line = result.entry.line
+        last = min(length, line.generations.get(line.best or "", length))
+        bests = (model for model in line.bests if model in line.generations and model not in line.abandoned)
+        newest = max((number for number in map(line.generations.__getitem__, bests) if number <= last), default=0)
+        return newest if self.is_score and newest > result.generation else None
+
     def has_all(self, results: Sequence[Result]) -> bool:
         """Return whether the results are on one scale."""
         return self.is_score or all(self.ratings.are_linked(result.agent, results[0].agent) for result in results)
@@ -146,6 +154,9 @@ def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[R
     lengths = {group.length or 0 for group in groups if len(group.results) >= scatter.RUNS_MIN}
     if len(lengths) > 1:
         groups = [_group(name, own, scale, min(lengths)) for name, own in named]
+    missing = _missing_scores(groups, scale)
+    if missing and (common := _measured_length(groups, scale)):
+        groups = [_group(name, own, scale, common) for name, own in named]
     groups.sort(key=lambda group: -fmean(group.values) if group.results else math.inf)
     for group in groups:
         for entry in group.entries:
@@ -156,10 +167,40 @@ def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[R
     if verdict is None:
         leads = {rival.name: scale.difference(tested[0], rival, len(tested)) for rival in tested[1:]}
         verdict = _from_leads(tested, leads, scale)
-    verdict["warning"] = " ".join(filter(None, [verdict["warning"], *_warnings(groups, tested)])) or None
+    warnings = [verdict["warning"], _unmeasured_warning(missing, scale), *_warnings(groups, tested)]
+    verdict["warning"] = " ".join(filter(None, warnings)) or None
     names = differing([group.entries[0].recipe.view() for group in groups])
     views = [_view(group, scale, leads.get(group.name), names) for group in groups]
     return views, verdict if len(groups) < len(entries) else None
+
+
+def _missing_scores(groups: Sequence[Group], scale: Scale) -> list[str]:
+    """Return the best models, as ``RUN@N``, for which an older one stands. Few models play the anchor."""
+    tested = (group for group in groups if len(group.results) >= scatter.RUNS_MIN)
+    found = ((one, scale.unmeasured(one, group.length or 0)) for group in tested for one in group.results)
+    return [f"{result.entry.row['config']}@{number}" for result, number in found if number]
+
+
+def _measured_length(groups: Sequence[Group], scale: Scale) -> int | None:
+    """Return the last generation after which the best model of each run has a score, or None."""
+    tested = [group for group in groups if len(group.results) >= scatter.RUNS_MIN]
+    entries, length = [result.entry for group in tested for result in group.results], tested[0].length or 0
+    while length >= max(entry.recipe.first_generation for entry in entries):
+        results = [result for entry in entries if (result := scale.result_of(entry, length))]
+        if len(results) < len(entries):
+            return None
+        if not (numbers := [number for result in results if (number := scale.unmeasured(result, length))]):
+            return length
+        length = min(numbers) - 1
+    return None
+
+
+def _unmeasured_warning(missing: Sequence[str], scale: Scale) -> str | None:
+    if not missing:
+        return None
+    anchor = scale.ratings.anchor or "random"
+    command = f"""ringraft gauntlet start {missing[0]} 'opponents=["{anchor}"]'"""
+    return f"A later comparison needs games of {first_few(missing)} against {anchor}, such as `{command}` plays."
 
 
 def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:
@@ -250,9 +291,12 @@ def _without_test(groups: Sequence[Group], tested: Sequence[Group], scale: Scale
     why, _ = _unequal_matches(tested)
     if why:
         return {**verdict, "state": "different_params", "detail": why}
+    if _missing_scores(tested, scale):
+        detail = "The runs have no generation after which all their best models have been measured."
+        return {**verdict, "state": "unlinked", "detail": detail}
     first, *others = (result for group in tested for result in group.results)
     if apart := next((other for other in others if not scale.has_all([first, other])), None):
-        runs = [result.entry.row["config"] for result in (first, apart)]
+        runs = [f"{result.entry.row['config']}@{result.generation}" for result in (first, apart)]
         detail = f"No rating games link {runs[0]} with {runs[1]}; `ringraft elo match {' '.join(runs)}` links them."
         return {**verdict, "state": "unlinked", "detail": detail}
     return None

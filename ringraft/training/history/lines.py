@@ -82,6 +82,17 @@ class Line:
     is_solo: bool = False
     """Whether the game has one player."""
 
+    def rating_of(self, model: str) -> Rating | None:
+        """Return a model's rating, unless no games link it to the anchor although they link the run's first.
+
+        Without rating games, the pairs of a milestone's step play only each other, and their Elo is on no scale.
+        """
+        rating = self.rated.get(model)
+        if rating is None or rating.is_anchored:
+            return rating
+        first = next((self.rated[own] for own in self.generations if own in self.rated), rating)
+        return None if first.is_anchored else rating
+
 
 async def read_lines(
     archive: Archive,

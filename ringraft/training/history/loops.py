@@ -33,6 +33,7 @@ from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.league import league_view
 from ringraft.training.history.plans import Lookup, progress_of
+from ringraft.training.planners import gate
 from ringraft.training.planners.loop_progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.ratings.statistics import between_two
@@ -138,6 +139,8 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         if is_overtaken(entry, report["history"]):
             entry["is_overtaken"] = True
         entry["scaled_score"] = scaled_score(entry.get("score"), record)
+    if gate.is_needless(report.get("warning") or "", report.get("history", ())):
+        del report["warning"]
     if final := report.get("final"):
         final["scaled_score"] = scaled_score(final.get("score", {}).get("value"), record)
     return {

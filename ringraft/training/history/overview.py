@@ -69,7 +69,7 @@ def summarize_run(tables: Tables, key: str, line: Line, verdict: Verdict) -> Run
     record = tables.costs.get(key) or CostRecord(key, 0)
     priced_ms, unpriced_ms = record.cost.priced_ms, record.cost.unpriced_ms
     running_items = sum(other.holdings for other in tables.costs.values())
-    rating = line.rated.get(line.best or "")
+    rating = line.rating_of(line.best or "")
     return {
         "config": key,
         "loop": loop.loop_id if loop else None,
@@ -111,7 +111,7 @@ def progress_view(
         "verdict": verdict,
         "milestones": milestone_scores(line),
         "points": mean_points(line) if line.ratings.points else [],
-        "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
+        "models": [_model(row, line.rating_of(row["model"])) for row in line.rows],
         "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
         "games": _games(games_by_minute, now_ms),
         "stats": stats,

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from statistics import median
+from typing import Any, Final
 
 from ringraft.training.planners.checking import Extra, Ledger
 from ringraft.training.planners.judging import Gate, Item, Judge, MinScore
@@ -20,6 +21,9 @@ VOID_GAMES_MAX: Final = 64
 CHECK_ROTATIONS: Final = 8
 """A model plays itself this often in each seat to show whether it can play, so that some games may be void."""
 REPLACED: Final = "the best model {best} cannot play, so the candidate replaced it: {error}"
+TOO_SMALL: Final = "the gate was too small to tell"
+GAINS_COMPARED: Final = 5
+"""A run's usual gain is the median lead in so many of its last promotions."""
 
 
 def decide(gate: Gate, matches: Mapping[str, Checked]) -> Decision:
@@ -77,10 +81,17 @@ def _size_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
         score = Score(match.tally)
         if match.tally.has_points and gate.decide(match.tally) is Decision.NOT_BETTER and not score.side():
             return (
-                f"the gate was too small to tell: it rejected a lead of {score.lead.text()} in {match.tally.games} "
+                f"{TOO_SMALL}: it rejected a lead of {score.lead.text()} in {match.tally.games} "
                 "rounds; raise judge_games, or match.deals_per_round in game.yaml"
             )
     return None
+
+
+def is_needless(text: str, history: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a warning calls a loop's last gate too small, although it rules out half of a usual gain."""
+    judged = [entry for entry in history if entry.get("points")]
+    gains = [entry["points"]["lead"]["value"] for entry in judged if entry.get("promoted")][-GAINS_COMPARED:]
+    return text.startswith(TOO_SMALL) and bool(gains) and judged[-1]["points"]["lead"]["high"] < median(gains) / 2
 
 
 def _void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:

@@ -53,7 +53,8 @@ def view(
         sentences = _while_first_is_best(found, generations[found.model], run, in_gate, has_alarm=bool(alarm))
     else:
         evidence = [] if gain is None else [_evidence(found, generations, has_alarm=bool(alarm))]
-        notes = _missing_games(found, generations, run, key) + _rejections(found, run, in_gate) + _overstated(found)
+        notes = _without_first(found, generations, run) + _missing_games(found, generations, run, key)
+        notes += _rejections(found, run, in_gate) + _overstated(found)
         sentences = evidence + notes
     if alarm:
         sentences = [alarm, *sentences]
@@ -68,7 +69,7 @@ def view(
         "since_generation": generations[found.step[0].opponent] if recent else None,
         "newer_models": found.newer,
     }
-    if gain is not None:
+    if gain is not None and not alarm:
         model, opponent, score = _headline(found)
         answer["lead"] = {
             **points.view(score.lead.interval),
@@ -121,7 +122,8 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
         since, until = generations[found.step[0].opponent], generations[found.model or ""]
         doubt = f"not clearly gaining: {recent.lead.text()} from generation {since} to {until}"
         if recent.side() > 0:
-            doubt = f"its lead over generation {since} may be the scatter of single models"
+            lead = "that lead" if since == generations[gain.opponent] else f"its lead over generation {since}"
+            doubt = f"{lead} may be the scatter of single models"
         return f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, {size}, but {doubt}."
     pairs = found.step
     if not pairs or (gain.model == found.model and (has_alarm or gain.score.side() < 0)):
@@ -130,7 +132,9 @@ def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool
     is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
     lead = "" if is_beside_answer else f", for {score.lead.text()}"
     doubt = ", but single models scatter" if found.state is State.UNCLEAR and headline.score.side() else ""
-    return f"{as_subject(_games(pairs, generations))}{lead}{doubt}{even_note(score.players)}."
+    games = _games(pairs, generations)
+    opening = f"Before that, {games}" if has_alarm and score.side() > 0 else as_subject(games)
+    return f"{opening}{lead}{doubt}{even_note(score.players)}."
 
 
 def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
@@ -143,6 +147,13 @@ def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
     own, opponents = named(pair.model for pair in pairs), named(pair.opponent for pair in pairs)
     record = f"played {tally.games:,} rounds" if tally.has_points else record_text(tally.as_fields())
     return f"{own} {record}{void} against {opponents}"
+
+
+def _without_first(found: Verdict, generations: Mapping[str, int], run: Run) -> list[str]:
+    first = generations[run.first if run.first and run.first in generations else run.models[0]]
+    if found.gain is None or generations[found.gain.opponent] <= first:
+        return []
+    return [f"The whole gain is unknown, because the milestone has no result against generation {first}."]
 
 
 def _overstated(found: Verdict) -> list[str]:

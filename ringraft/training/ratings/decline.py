@@ -98,11 +98,14 @@ def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
     return slope if slope >= RISE_ELO else 0.0
 
 
-def is_slight(match: Mapping[str, Any]) -> bool:
-    """Return whether a match's report has points, and its sides are too close in them for a fall."""
+def is_slight(match: Mapping[str, Any], run_lead: float = 0.0) -> bool:
+    """Return whether a match's report has points, and its sides are too close in them for a fall.
+
+    The points of a zero-sum game have no size of their own, so the lead that the run has earned counts too.
+    """
     if not (points := match.get("points")):
         return False
-    size = max(abs(points[side]["value"]) for side in ("candidate", "opponent"))
+    size = max(run_lead, *(abs(points[side]["value"]) for side in ("candidate", "opponent")))
     return bool(abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size)
 
 

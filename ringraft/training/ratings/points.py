@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from ringraft.games.points import NO_POINTS, PointSums, Sums
@@ -41,6 +42,24 @@ def against_anchor(ratings: Ratings) -> dict[str, Tally]:
     scores = direct_scores(ratings, {agent for pair in ratings.points if anchor in pair for agent in pair})
     tallies = {agent: own[anchor].tally for agent, own in scores.items() if anchor in own}
     return {agent: tally for agent, tally in tallies.items() if tally.has_points and tally.games >= ROUNDS_MIN}
+
+
+def largest_lead(ratings: Ratings, models: Sequence[str]) -> float:
+    """Return the largest lead over the anchor or the first of these models that one of them surely has, or 0."""
+    if not ratings.points:
+        return 0.0
+    opponents = {models[0], ratings.anchor or models[0]}
+    scores = direct_scores(ratings, {*models, *opponents})
+    played = (scores.get(model, {}).get(opponent) for model in models for opponent in opponents)
+    with_points = (score for score in played if score and score.tally.has_points and score.tally.games >= ROUNDS_MIN)
+    return max([0.0, *(score.margin().low for score in with_points)])
+
+
+def among(ratings: Ratings, agents: Collection[str], opponents: Collection[str]) -> responses.MatchPoints | None:
+    """Return the points of all rating games of these agents against those, or None without any."""
+    scores = direct_scores(ratings, {*agents, *opponents}) if ratings.points else {}
+    tallies = (score.tally for agent in agents for other, score in scores.get(agent, {}).items() if other in opponents)
+    return match_view(sum(tallies, Tally()))
 
 
 def own_scores(ratings: Ratings) -> dict[str, Sums]:

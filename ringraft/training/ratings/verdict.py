@@ -145,7 +145,7 @@ def verdict(ratings: Ratings, run: Run) -> Verdict:
     newer = sum(ratings.of(model) is not None for model in models[models.index(best) + 1 :])
     if ratings.uneven_score is not None:
         return Verdict(State.UNCONFIRMED, best, newer=newer, uneven_score=ratings.uneven_score)
-    is_flat = decline.is_flat([row.elo for row in rated])
+    is_flat = decline.is_flat([row.elo for row in rated if row.is_anchored or not rated[0].is_anchored])
     first = run.first if run.first and run.first in models[: models.index(best)] else models[0]
     if best == first:
         worse = _clearly_worse(ratings, best, models[models.index(best) + 1 :])
@@ -195,20 +195,27 @@ class _Evidence:
         self._gated = {model for gate in gates for model in (gate.agent, gate.opponent)}
 
     def from_milestones(self) -> Verdict | None:
-        """Return None unless a milestone has its step, and it or an earlier one has games against the first model."""
+        """Return None unless a milestone has its step.
+
+        If the first model has not played although it still scored, as when new code cannot load it, the gain is counted
+        from the step's opponent.
+        """
         milestones, contenders = milestones_of(self._ratings, self._run), set(self._contenders)
         gain, found = None, None
         for number, model in enumerate(_measured_models(self._ratings, self._run), 1):
             earlier = self._against_earlier(model, milestones[model]) if model in contenders else []
             gain = self._gain(earlier) or gain
             recent = self._recent(model, earlier)
-            if gain is not None and recent is not None and (gain.model == model or is_outclassed(gain.score)):
-                found = gain, recent, number
+            if recent is not None:
+                if gain is not None and (gain.model == model or is_outclassed(gain.score)):
+                    found = gain, recent, number
+                else:
+                    found = recent, recent, number
         if found is None:
             return None
         gain, recent, number = found
         judged = self._judge(recent.model, gain, self._step(recent, milestones), look_chance(number))
-        return self._overruled(judged) or judged
+        return self._overruled(judged) or self._fallen(judged) or judged
 
     def _step(self, recent: Played, milestones: Mapping[str, Mapping[str, Score]]) -> list[Played]:
         """Return the pairs that reach across ``recent.opponent``, newest first. No model is in two of them.
@@ -240,6 +247,16 @@ class _Evidence:
             others = Score(score.tally - self._ratings.milestones.get(model, {}).get(opponent, Tally()), score.players)
             if others.side(look_chance(1)) == opposite:
                 return replace(judged, state=State.UNCLEAR, overruling=Played(model, opponent, others))
+        return None
+
+    def _fallen(self, judged: Verdict) -> Verdict | None:
+        """A "Yes" also gives way if a newer best model is further below one that earned it than models scatter."""
+        if judged.state is not State.GAINING or judged.model == self._best:
+            return None
+        for winner in (played.model for played in judged.step):
+            scores = direct_scores(self._ratings, (self._best, winner)).get(self._best, {})
+            if winner in scores and side_of_level([scores[winner]], look_chance(1)) < 0:
+                return replace(judged, state=State.UNCLEAR, overruling=Played(self._best, winner, scores[winner]))
         return None
 
     def from_rating_games(self) -> Verdict:

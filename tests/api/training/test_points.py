@@ -9,6 +9,7 @@ import pytest
 from ringraft.base.outcomes import answer_text
 from ringraft.cli.training.loops import _history_table, _shown
 from ringraft.games import points
+from ringraft.state.training import protection
 from ringraft.training.ratings import decline
 from ringraft.training.ratings import points as mean_points
 from ringraft.training.ratings.results import GameResult
@@ -18,6 +19,7 @@ from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, control, ok
 from tests.api.training.test_games import upload
 from tests.api.training.test_rollback import KEY, TOY, Run
+from tests.api.training.test_safeguards import Toy
 from tests.training.ratings.rating import rate
 from tests.training.ratings.simulated import match
 
@@ -214,6 +216,44 @@ def test_the_ratings_follow_the_points(candidate, opponent):
 @pytest.mark.parametrize(("score", "is_slight"), [(98.8, True), (50, False)])
 def test_a_slightly_lower_score_is_no_fall(score, is_slight):
     assert decline.is_slight({"points": mean_points.match_view(tally_of([(100, score)] * 60))}) == is_slight
+
+
+class ZeroSum(Toy):
+    """A model's strength is its lead in points over the fixed agent. A round has almost no luck."""
+
+    async def report(self, item):
+        report, config = await super().report(item), item["config"]
+        if item["work_type"] == "evaluation":
+            lead = (self.elos[config["candidate"]] - self.elos[config["opponent"]]) / 100
+            leads = (lead + (0.2, -0.2)[number % 2] for number in range(config["num_games"]))
+            report["result"] = points.result_of(([0.75 * one], [-0.25 * one]) for one in leads)
+        return report
+
+
+@pytest.fixture
+async def zero_sum(tmp_path):
+    async with one_node() as node, ApiClient(node) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=GAME % 4 + "agents: [random]")))
+        toy = ZeroSum(Run(api))
+        toy.gain = 2000
+        yield toy
+
+
+@pytest.mark.parametrize(("loss", "is_fall"), [(50, False), (500, True)])
+async def test_a_fall_in_a_zero_sum_game_is_measured_by_the_runs_lead_over_the_fixed_agent(zero_sum, loss, is_fall):
+    await zero_sum.start(on_collapse="rollback", num_games=400, games_per_item=400)
+    await zero_sum.step(2000, 0, 0, 0, -loss, 0, 0, 0)
+    assert bool(zero_sum.rollbacks) == is_fall
+    assert is_fall or protection.check_of(zero_sum.run.tables, KEY) is None, "no check that cannot count"
+
+
+@pytest.mark.parametrize(("gain", "is_too_small"), [(100, False), (5, True)])
+async def test_a_gate_is_too_small_only_if_it_could_miss_a_usual_gain(zero_sum, gain, is_too_small):
+    await zero_sum.start(gate=True, judge_games=40)
+    await zero_sum.step(2000, gain, gain, 0)
+    status = await zero_sum.run.get(f"/loop/status?id={zero_sum.id}")
+    assert [entry["outcome"] for entry in status["history"][-2:]] == ["promoted", "rejected"]
+    assert ("too small to tell" in status.get("warning", "")) == is_too_small
 
 
 def test_the_interval_of_a_lead_stands_rare_large_losses():

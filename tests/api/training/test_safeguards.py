@@ -366,6 +366,27 @@ async def test_a_recovery_is_planned_again_if_the_loop_moves_on_before_it_is_app
     assert run.tables.configs[KEY].model.hex() == run.model(1)
 
 
+async def test_a_fork_that_falls_from_its_start_is_not_told_to_go_on_with_its_settings(run, toy):
+    await toy.start()
+    await toy.until(4)
+    await run.post("/loop/cancel", id=toy.id)
+    await toy.start(name="bad", params=TYPO, on_collapse="pause", **{"from": f"{KEY}@4"})
+    while toy.loop.state == "ACTIVE" and generations.newest(run.tables, f"{KEY}:bad") < 12:
+        await toy.work("training", "selfplay")
+        await toy.play_matches()
+        await toy.read_ratings()
+    assert toy.problems["models_collapsed"].fix == Naming("fork again", f"loop cancel {KEY}:bad")
+
+
+async def test_ratings_that_no_game_links_to_the_run_are_neither_shown_nor_gone_back_to(run, toy):
+    toy.gain = 10
+    await toy.start(rating_share=0, num_games=2000, games_per_item=2000)
+    await toy.until(15)
+    elos = [row["elo"] for row in (await run.get("/training/progress?config=toy"))["models"] if row["elo"]]
+    assert len(elos) >= 4 and max(elos) < 700, "the truth is 410 to 550, and unanchored ones lie around 1500"
+    assert (await run.post("/loop/recover", id=toy.id))["generation"] >= 14
+
+
 async def test_a_games_defaults_fill_a_request_and_give_way_to_it(run, tmp_path_factory):
     async def started(**fields):
         status = await run.get(f"/loop/status?id={(await run.post('/loop/start', **TOY, **fields))['id']}")

@@ -97,6 +97,29 @@ async def test_groups_are_judged_by_their_lead_in_points(lab, elo):
     assert "bold is stronger" in text and "MEAN" not in text and " Elo" not in text
 
 
+async def test_groups_are_compared_at_a_generation_that_all_have_measured(lab, elo, run_at):
+    """Only the shorter runs end with a milestone at generation 8, and the others are better at each generation."""
+    for rate, (name, gain, generations) in enumerate([("old", 0.10, 8), ("new", 0.11, 10)]):
+        for seed in (1, 2):
+            settings = SETTINGS | {"generations": generations, "gate": False, "params": {"rate": rate}}
+            await lab.post("/loop/start", board_type="toy", name=f"{name}-seed{seed}", **settings)
+            for number in range(1, generations + 1):
+                report = await lab.report(await lab.until(lambda item: item["work_type"] == "training"))
+                lab.strengths[report["result"]["model"]] = gain * number + seed / 1000
+                await lab.post("/work/complete", **report)
+            await lab.work()
+    groups, verdict = await lab.compare()
+    assert verdict["top"] == "new" and {group["generation"] for group in groups.values()} <= {6, 7}
+    while "gauntlet" in (verdict["warning"] or ""):
+        command = shlex.split(verdict["warning"].split("`")[1])[1:]
+        assert (await asyncio.to_thread(run_at, lab.api.node.url, *command))[0] == 0
+        await lab.work()
+        groups, later = await lab.compare()
+        assert later["warning"] != verdict["warning"]
+        verdict = later
+    assert verdict["top"] == "new" and {group["generation"] for group in groups.values()} == {8}
+
+
 @pytest.mark.parametrize("words", ["toy:bold random", "random toy:bold@1"])
 async def test_a_match_against_a_fixed_agent_is_answered_with_the_command_that_plays_it(lab, elo, run_at, words):
     await train(lab, "bold", 1.21)

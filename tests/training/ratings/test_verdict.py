@@ -89,6 +89,15 @@ def test_a_milestone_without_its_recent_games_gives_no_yes():
     assert "ringraft elo match hex8_2p@9 hex8_2p@6" in answer["detail"]
 
 
+@pytest.mark.parametrize(("step", "state"), [((90, 30), "gaining"), ((30, 90), "losing")])
+@pytest.mark.parametrize("earlier", [[], [milestone("g2", "g0", 35, 25), milestone("g2", "g1", 30, 30)]])
+def test_a_first_model_that_can_no_longer_play_stops_no_verdict(earlier, step, state):
+    _, *pairs = ninth((1, 0), step)
+    answer = shown([*earlier, milestone("g8", "random", 20, 0), *pairs], run_of(9))
+    assert (answer["state"], answer["generation"], answer["first_generation"]) == (state, 9, 6)
+    assert answer["detail"].endswith("no result against generation 1.")
+
+
 def test_a_milestone_of_a_newer_model_than_the_best_does_not_count():
     results = [milestone("g3", "g0", 30, 30), milestone("g3", "g1", 60, 60), *ninth((55, 5), (90, 30))]
     assert shown(results, run_of(9, "g4"))["generation"] == 4
@@ -195,6 +204,24 @@ def test_a_no_gives_way_to_newer_games(model):
     assert shown(lost, run_of(11))["state"] == "losing"
     answer = shown([*lost, match(model, "g0", 180, 20)], run_of(11))
     assert answer_text(answer).startswith("Not clear, +382 Elo") and "won 180" in answer["detail"]
+
+
+@pytest.mark.parametrize("opponent", ["g8", "g6"])
+@pytest.mark.parametrize(("wins", "state"), [(1, "unclear"), (70, "gaining")])
+def test_a_yes_gives_way_if_the_best_model_is_far_below_one_of_the_milestone(opponent, wins, state):
+    results = [*chain(11, 30, 10), *ninth((55, 5), (90, 30)), match("g10", opponent, wins, 200 - wins)]
+    assert shown(results, run_of(11))["state"] == state, "70 of 200 is the scatter of single models"
+
+
+def test_a_win_from_before_a_fall_is_called_so():
+    run = run_of(9)
+    numbers = {model: number for number, model in enumerate(run.models, 1)}
+    answer = view(verdict(rate(ninth((55, 5), (90, 30))), run), numbers, run, "hex8_2p", alarm="It fell.")
+    assert answer["detail"].startswith("It fell. Before that, generation 9 won 55") and "lead" not in answer
+
+
+def test_the_cap_of_the_elo_is_not_shown_as_the_end_of_an_interval():
+    assert "+920 Elo (+618 or more)" in answer_text(shown(ninth((199, 1), (199, 1))[:1], run_of(9)))
 
 
 def test_the_pairs_of_an_unfinished_milestone_do_not_count():
