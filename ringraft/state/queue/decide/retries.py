@@ -33,6 +33,7 @@ WAIT_MS_MAX = 600_000
 PLANNED_WAIT_MS_MAX = 3_600_000
 """That of a plan's match which needs a second worker. The others may be busy with games of most of an hour."""
 MATCHES_APART_SINCE = 12
+ATTEMPTS_ANEW_SINCE = 12
 
 
 def with_retries(item: Item, retries: Retries | None) -> Item:
@@ -49,6 +50,14 @@ def with_failure(item: Item, node_id: str, at: EntryContext, *, is_free: bool) -
     known = item.spec.retries or Retries()
     failures = (*known.failures, (node_id, at.index, not is_free))[-FAILURES_MAX:]
     return with_retries(item, replace(known, failures=failures, given_back=known.given_back + is_free))
+
+
+def with_all_attempts(tables: QueueTables, item: Item) -> Item:
+    """Give an item all its attempts again. It remembers its workers, but their failures no longer use any."""
+    if (known := item.spec.retries) is not None and tables.version >= ATTEMPTS_ANEW_SINCE:
+        failures = tuple((node_id, index, False) for node_id, index, _ in known.failures)
+        item = with_retries(item, replace(known, failures=failures))
+    return item._replace(attempt=0)
 
 
 def given_back(item: Item, is_broken: Callable[[str], bool]) -> Item:

@@ -19,7 +19,7 @@ from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decide.failing_workers import after_repair
 from ringraft.state.queue.decide.item import cancelled, item_event_data, place
-from ringraft.state.queue.decide.retries import avoiding, with_retries
+from ringraft.state.queue.decide.retries import avoiding, with_all_attempts, with_retries
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
 from ringraft.state.training import changes, generations, loops
@@ -291,7 +291,7 @@ class LoopChanges:
 
     def _retry(self, failed: Item) -> None:
         spec = replace(failed.spec, new=with_game(self._tables, failed.spec.new))
-        item = place(failed._replace(spec=spec, attempt=0, error=None), PENDING, self._at)
+        item = place(with_all_attempts(self._tables, failed._replace(spec=spec, error=None)), PENDING, self._at)
         if spec.retries is not None:
             item = avoiding(self._tables, item, self._at)
         self.items[spec.id] = item
