@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ringraft.scheduling import setups
+from ringraft.scheduling.slots import is_blocked_by_jobs
 from ringraft.state.commands import FreeItem
 from ringraft.state.queue.scheduling.kept import freed, is_well
 from ringraft.state.records import Item
@@ -38,7 +39,8 @@ def _is_worth_waiting(tables: Tables, training: Item, trainer: str, log_ms: int)
     if held and all(new.class_key and new.work_type != training.spec.new.work_type for new in held):
         return True
     pace = tables.paces.get(trainer)
-    if pace is not None and pace.runs:
+    # Engines beside a job report all the time, but their reports make no room.
+    if pace is not None and pace.runs and not is_blocked_by_jobs(tables, trainer, training.spec.shape):
         since_ms = max(since_ms, pace.runs[-1].ended_log_ms)
     return log_ms - since_ms < IDLE_MS_MAX
 

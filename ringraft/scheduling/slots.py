@@ -178,6 +178,7 @@ class Slots:
         for move in sorted(unclaimed, key=lambda move: move.exited_log_ms is None)[:1]:
             move.has_claimed = True
             self._claimed[move.taker.key] = log_ms
+            claim = replace(claim, stopped_for=tuple(move.taker.key))
         able = list(_able(tables, competitors, claim.work_types, spare_of(tables, claim)))
         engines = [(key, name) for key, name in able if plays_continuously(tables, key.work_type, key.variant)]
         if len(able) < 2 or not engines:
@@ -206,7 +207,7 @@ class Slots:
         def should_move(other_id: str, shape: ShapeKey) -> bool:
             record = tables.reservations.get(other_id)
             is_overdue = record is not None and record.since_log_ms < overdue_log_ms
-            return is_overdue and _is_blocked_by_jobs(tables, other_id, shape) and may_reserve(tables, shape, node_id)
+            return is_overdue and is_blocked_by_jobs(tables, other_id, shape) and may_reserve(tables, shape, node_id)
 
         return _Room(
             node_id,
@@ -303,10 +304,10 @@ def _awaits_any_claim(tables: Tables, shape: ShapeKey) -> bool:
     """Return whether a due training has a trainer that will not claim. Only as an item can it be freed for others."""
     if shape.target_node is None or shape in tables.indexes.shapes:
         return False
-    return _is_blocked_by_jobs(tables, shape.target_node.lower(), shape)
+    return is_blocked_by_jobs(tables, shape.target_node.lower(), shape)
 
 
-def _is_blocked_by_jobs(tables: Tables, node_id: str, shape: ShapeKey) -> bool:
+def is_blocked_by_jobs(tables: Tables, node_id: str, shape: ShapeKey) -> bool:
     """Return whether a worker would lack room even without its games, matches and trainings."""
     of_variants = [item for item in _running_on(tables, node_id) if item.spec.new.class_key]
     return not _spare_without(tables, node_id, of_variants).has_resources(shape)

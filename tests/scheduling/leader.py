@@ -44,10 +44,10 @@ class Leader(Queue):
             self.done(ops.Start(*lease))
         return leases
 
-    def finish(self, lease, items=0):
+    def finish(self, lease, items=0, **more):
         """Complete an item after the time of so many usual ones."""
         sha256 = f"{self.index:064x}"
-        result = msgpack.packb({"games": GAMES, "sha256": sha256, "model": sha256})
+        result = msgpack.packb({"games": GAMES, "sha256": sha256, "model": sha256, **more})
         return code(self.do(ops.Complete(*lease, result), round(items * ITEM_MS)))
 
     def advance(self, items):

@@ -65,11 +65,11 @@ class Fleet(Leader):
             self.slots.note_move(item, verdict.taker)
         return verdict.action
 
-    def report(self, lease):
+    def report(self, lease, items=0):
         successor = None
         if self.ask(lease) == "next":
             successor = self._started(self.done(ops.GrantSuccessor(*lease)))
-        assert self.finish(lease) == "done"
+        assert self.finish(lease, items, engine={"item": 2}) == "done"
         return successor
 
     def holders(self):
@@ -154,16 +154,16 @@ def test_a_long_job_on_the_trainers_machine_does_not_stop_the_training(slots):
             trainers.append(fleet.tables.items[lease[0]].grant.node_id)
             assert fleet.finish(lease) == "done"
             return None
-        return fleet.report(lease) if work_type == "selfplay" else lease
+        return fleet.report(lease, items=0.001) if work_type == "selfplay" else lease
 
     def play_until(is_reached):
-        for _ in range(20):
+        for _ in range(60):
             for node, leases in running.items():
                 leases[:] = filter(None, map(go_on, leases))
                 while len(leases) < (slots if node == "w0" else 4) and (lease := fleet.claim_on(node)):
                     leases.append(lease)
                     fleet.starts += 1
-            fleet.advance(1)
+            fleet.advance(0.25)
             if is_reached():
                 return
         pytest.fail(f"the trainings ran on {trainers}")
@@ -202,6 +202,38 @@ def test_a_user_s_item_gets_one_slot_at_once():
     fleet.done(ops.Add(new_item(work_type="job")))
     fleet.run(1)
     assert fleet.holders() == {"a": 1, "job": 1}
+
+
+def test_a_job_for_a_whole_worker_stops_only_the_engines_of_one():
+    fleet, cpus = Fleet(0), [msgpack.packb({"cpus": count}) for count in range(3)]
+    running = {"w0": [], "w1": []}
+    for node in running:
+        fleet.join(node, capabilities=cpus[2])
+    fleet.add_run("a", weight=24, requirements=cpus[1])
+    fleet.done(ops.SetWeights(types=(("selfplay", 50),)))
+    for node, leases in running.items():
+        leases += [fleet.claim_on(node), fleet.claim_on(node)]
+    fleet.done(ops.Add(new_item("first", work_type="job", requirements=cpus[2])))
+    for name in ("first", "second"):
+        if name == "second":
+            fleet.done(ops.Add(new_item(name, work_type="job", requirements=cpus[2])))
+        stops = 0
+        for _ in range(200):
+            for node, leases in running.items():
+                for lease in list(leases):
+                    leases.remove(lease)
+                    if lease[0] == name:
+                        assert fleet.finish(lease) == "done"
+                    elif successor := fleet.report(lease):
+                        leases.append(successor)
+                    else:
+                        stops += 1
+                    while len(leases) < 2 and (started := fleet.claim_on(node)):
+                        leases.append(started)
+            fleet.done(ops.Tick(), REPORT_MS)
+            if fleet.tables.items[name].end is not None:
+                break
+        assert fleet.tables.items[name].end is not None and stops == 2
 
 
 def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():

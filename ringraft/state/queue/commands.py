@@ -72,6 +72,8 @@ class Claim(Op):
     skipped_campaigns: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
     skipped_variants: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
     """Set by the leader: the campaigns, and the variants' queued self-play, that have their share of the slots."""
+    stopped_for: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
+    """Set by the leader: the class of the work for which the node has stopped an engine, and makes room."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)

@@ -38,7 +38,13 @@ from ringraft.state.queue.scheduling.policy import (
     offered_classes,
     room_for,
 )
-from ringraft.state.queue.scheduling.reservations import ended_reservations, overtaken_shape, reserve, reserved_shape
+from ringraft.state.queue.scheduling.reservations import (
+    awaited_shape,
+    ended_reservations,
+    overtaken_shape,
+    reserve,
+    reserved_shape,
+)
 from ringraft.state.queue.scheduling.suspension import suspension_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.tables import QueueTables
@@ -78,6 +84,9 @@ def claim(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | Re
     if count > 0 and tables.indexes.loop_leases and tables.version < copies.COPIES_SINCE:
         if (decision := tables.take_over(op, spare, count, lease_ms, at)) is not None:
             return decision
+    if count > 0 and op.stopped_for and not spare.is_reserved:
+        if (large := awaited_shape(tables, op.stopped_for, op.work_types, spare)) is not None:
+            return _grant_without_overtaking(tables, op, Overtaking(large, 0), lease_ms, at)
     granted = _grant(tables, op, spare, min(count, 1) if spare.has_made_room else count, lease_ms, at)
     return granted if isinstance(granted, Decision) else _grant_without_overtaking(tables, op, granted, lease_ms, at)
 

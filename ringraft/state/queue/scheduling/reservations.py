@@ -122,6 +122,19 @@ def overtaken_shape(
     return min(overtaken, key=lambda entry: entry[:-1])[-1] if overtaken else None
 
 
+def awaited_shape(
+    tables: QueueTables, key: tuple[str, ...], work_types: WorkTypes, spare: FreeCapacity
+) -> ShapeKey | None:
+    """Return the shape that may reserve this worker for a class whose turn it is. None if one of its items fits."""
+    places = {
+        shape: at for shape, at in waiting_shapes(tables, work_types, spare).items() if class_of_shape(shape) == key
+    }
+    if any(map(spare.has_resources, places)):
+        return None
+    able = (shape for shape in places if may_reserve(tables, shape, spare.node_id))
+    return min(able, key=lambda shape: (places[shape], shape.requirements), default=None)
+
+
 def reserve(tables: QueueTables, shape: ShapeKey, node_id: str, at: EntryContext) -> dict[RecordId, Any]:
     """Return the changes that reserve a worker. They also remove the reservations of those that are down or drained."""
     changes: dict[RecordId, Any] = {
