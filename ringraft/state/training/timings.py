@@ -96,7 +96,7 @@ def _hashed(*parts: object) -> int:
 def shows_speed(tables: TrainingTables, item: Item) -> bool:
     """Return whether a completed item's time was that of its games.
 
-    It was not if the program was stopped or has crashed, or if it is an engine that had only begun its first games.
+    It was not if the program was stopped or has crashed, or if it is an engine that was still warming up.
     """
     games = games_counted(tables, item)
     if games is None:
@@ -105,7 +105,7 @@ def shows_speed(tables: TrainingTables, item: Item) -> bool:
     result = unpacked_map(item.end.result)
     if not games or not isinstance(engine := result.get("engine"), dict):
         return False
-    return engine.get("item") != 1 and "stopped" not in engine and "warning" not in result
+    return engine.get("item") != 1 and engine.keys().isdisjoint(("stopped", "warms_up")) and "warning" not in result
 
 
 def time_completed(tables: TrainingTables, item: Item, at: EntryContext) -> dict[RecordId, Any]:
@@ -146,8 +146,15 @@ def _timing_of(tables: TrainingTables, item: Item, grant: Grant, end: TimingEnd,
     share = WHOLE_GPU if node is None else share_of(new.requirements, node.capabilities, node.slots)
     kind, games = size_of(tables, item)
     games = min(TOTAL_MAX, games_counted(tables, item) or games)
-    took_ms = max(1, at.log_ms - grant.started_log_ms)
+    took_ms = max(1, _engine_ms(tables, item, games) or at.log_ms - grant.started_log_ms)
     return Timing(new.class_key, new.work_type, kind, games, took_ms, max(1, share), at.log_ms, end)
+
+
+def _engine_ms(tables: TrainingTables, item: Item, games: int) -> int:
+    """Return the time of so many games at an engine's mean rate, or 0. Long games end in waves, not in each item."""
+    engine = unpacked_map(item.end.result).get("engine") if item.end and games_counted(tables, item) else None
+    game_us = engine.get("game_us") if isinstance(engine, dict) else None
+    return min(TOTAL_MAX, games * game_us // 1000) if type(game_us) is int and game_us > 0 else 0
 
 
 def _for_worker(tables: TrainingTables, node_id: str, timing: Timing) -> dict[RecordId, Any]:

@@ -148,7 +148,7 @@ def at_size(by_size: dict[int, Timing], size: int) -> Timing:
 def advice(game: Manifest, by_size: dict[int, Timing]) -> str | None:
     """Return the line to add to game.yaml and what it saves, or None if more games cost their share of time."""
     stage, loop_games = game.stages["selfplay"], loop_item_games(game)
-    if stage.parallel_games is not None or len(by_size) < 2:
+    if stage.parallel_games is not None or stage.continuous or len(by_size) < 2:
         return None
     timings = list(by_size.values())
     line, largest = fit(timings), timings[-1]

@@ -43,6 +43,8 @@ TIMEOUT_SHARE: Final = 0.8
 SILENCE_FACTOR: Final = 5
 SILENCE_S_MIN: Final = 1800.0
 """Without a time limit, an engine hangs when it announces nothing for this factor times its longest silence so far."""
+WARM_UP_FACTOR: Final = 3
+"""An engine's rate counts once it has played an item's games, and has run this many times as long as its first took."""
 FIRST_SILENCE_S: Final = 86_400.0
 """Nothing tells how long its first games take."""
 
@@ -313,6 +315,11 @@ class ContinuousProgram(Program):
         """Return what an item's result says of its engine. ``crashed`` marks a fault that fails no later item."""
         assert engine.command is not None
         about: dict[str, Any] = {"item": engine.items}
+        games, run_s = engine.earlier_games + engine.games, self._loop.time() - engine.started_s
+        if games < self._num_games or run_s < WARM_UP_FACTOR * (engine.first_games_s or math.inf):
+            about["warms_up"] = True
+        else:
+            about["game_us"] = round(1e6 * run_s / games)
         if self._why_stopped or self._is_signalled:
             about["stopped"] = self._why_stopped or "its worker was told to stop"
         if fault is not None and not has_successor:
