@@ -147,11 +147,6 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
         if loop.why.startswith(safeguards.COLLAPSED_AND):
             cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
     fix = _way_back(training, number)
-    fork_point = generations.ancestry_of(training.tables, loop.key).forked_from
-    if fork_point is not None and number <= fork_point[1] and not changed and not loop.has_ended:
-        # A recovery would keep the settings with which the fork began.
-        command = f"ringraft loop cancel {run_or_id(training.tables, loop)}"
-        fix = f"it has only fallen since its fork, so fork again with other settings, and run {command}"
     if rise_elo := protection.rise_elo(training.tables, training.key):
         cause += f", but its models are rising by an estimated {rise_elo} Elo a generation"
         if training.is_running:
@@ -179,6 +174,12 @@ def _way_back(training: Training, number: int) -> str:
         return f"to choose a generation that still has its trainer's state, run ringraft model list {training.key}"
     if loop is None or loop.state == DONE or not recovery.is_possible(tables, loop, number):
         return f"to go back, run ringraft model rollback {training.key}@{number}"
+    fork_point = generations.ancestry_of(tables, loop.key).forked_from
+    is_at_fork = fork_point is not None and number <= fork_point[1] and not loop.has_ended
+    if is_at_fork and not recovery.changed_since(tables, loop, generation):
+        # A recovery would keep the settings with which the fork began.
+        command = f"ringraft loop cancel {run_or_id(tables, loop)}"
+        return f"it has only fallen since its fork, so fork again with other settings, and run {command}"
     command = f"ringraft loop recover {run_or_id(tables, loop)}@{number}"
     return f"to go back to a good generation with its settings and code, run {command}"
 

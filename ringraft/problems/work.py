@@ -75,7 +75,8 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             notice = Notice("loop_failed", title, (*keys, f"quarantine:{name}:{since_ms}"), SETTLE_S)
         elif not (why := why or _why_waits(tables, {one for one in due if one.work_type not in tables.paused})):
             # Whoever pauses a work type knows of it, and a training that is not due yet holds nothing up.
-            later = {shape_of(tables, loop.order.train)} if loop.order else set()
+            # A pool may rent its machine only once it is due.
+            later = {shape_of(tables, loop.order.train)} if loop.order and not tables.pools else set()
             why, notice = _why_waits(tables, due | later), None
         if why and why.endswith(SEE_POOLS):
             why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS

@@ -47,7 +47,8 @@ def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop 
         change = _change(tables, loop, settings, by)
     except ArgumentError as fault:
         return Rejected("conflict", f"the settings of generation {number} do not fit {loop.loop_id}: {fault}")
-    plays_otherwise = versions is not None or any(_reaches_self_play(tables, loop, one) for one in undone)
+    has_other_code = versions is not None or _ran_other_code(tables, target)
+    plays_otherwise = has_other_code or any(_reaches_self_play(tables, loop, one) for one in undone)
     return RecoverLoop(
         loop.loop_id,
         loops.revision_of(tables, loop.key, loop),
@@ -106,6 +107,13 @@ def _versions(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> tup
     current = loops.game_version(tables, loop)
     is_same = code_number(tables, loop.key, target.game_version) in (0, code_number(tables, loop.key, current))
     return None if is_same else (current, target.game_version)
+
+
+def _ran_other_code(tables: Tables, target: GenerationRecord) -> bool:
+    """Return whether the run has had other code since a generation. Another run's recovery may have taken that back."""
+    own = code_number(tables, target.key, target.game_version)
+    added = (change.versions[1] for change in changes.changes_after(tables, target) if change.versions is not None)
+    return bool(own) and any(code_number(tables, target.key, version) != own for version in added)
 
 
 def _why_not_restored(tables: Tables, loop: LoopRecord, number: int) -> str | None:

@@ -289,6 +289,16 @@ async def test_bad_code_is_taken_back_with_its_games_unless_another_run_has_it_t
     assert toy.elos[run.model(8)] == toy.elos[run.model(4)] + toy.gain
 
 
+async def test_a_recovery_excludes_the_games_of_bad_code_that_was_already_taken_back(run, toy, add):
+    await toy.start(gate=True)
+    await toy.until(4)
+    await add("broken")
+    await toy.until(6)
+    await run.post("/games/toy/restore", version=1)
+    assert (await run.post("/loop/recover", id=toy.id, to=4))["excludes_changed_games"]
+    assert {one["version"] for one in (await run.get("/datasets/toy/items"))["items"]} == {1}
+
+
 @pytest.mark.parametrize(("kind", "gate"), [("endless", False), ("with an end", True)])
 async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, toy, kind, gate):
     toy.gain = 0
