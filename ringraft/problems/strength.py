@@ -24,7 +24,13 @@ from ringraft.training.controller import recovery, safeguards
 from ringraft.training.history.changes import before_changes
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
-from ringraft.training.ratings.decline import RECENT_MIN, WARM_UP_GENERATIONS, is_slight, recent_generations
+from ringraft.training.ratings.decline import (
+    FLAT_ELO,
+    RECENT_MIN,
+    WARM_UP_GENERATIONS,
+    is_slight,
+    recent_generations,
+)
 from ringraft.training.ratings.statistics import between_two
 from ringraft.training.ratings.verdict import State
 
@@ -71,10 +77,11 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         cause = f"{plateau.cause_of_loop(tables, key)}, so its loop has paused itself, as on_plateau says"
         more = recent_generations(protection.stopped_at(loop, StopCause.PLATEAU))
         fix = f"to try {more} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
-        told = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}"
-        return training.problem(
-            Kind.NOT_IMPROVING, WARNING, STALLED[State.PLATEAU], cause, fix, loop.changed_wall_ms, told
-        )
+        told, state = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}", State.PLATEAU
+        strength = protection.strength_of(tables, key)
+        if strength is not None and strength.strongest and strength.recent_gain_elo <= -FLAT_ELO:
+            state, (cause, fix) = State.LOSING, _with_way_back(training, cause, strength.strongest[0])
+        return training.problem(Kind.NOT_IMPROVING, WARNING, STALLED[state], cause, fix, loop.changed_wall_ms, told)
     rejected = last_rejected(tables, loop)
     collapsed = _far_weaker(tables, loop, rejected)
     if len(collapsed) >= COLLAPSED_MIN and _lacks_check(tables, key) and not _is_being_handled(training):
@@ -137,22 +144,26 @@ def _fall_text(loop: LoopRecord, fall: Check) -> str:
 
 
 def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) -> Problem:
-    number, changed = _last_good(training.tables, loop, strongest)
-    if changed:
-        cause += f", after a change of {changed}"
+    cause, fix = _with_way_back(training, cause, strongest)
     fall = protection.fall_of(training.tables, training.key)
     told = [] if fall is None else [str(fall.generation)]
     if protection.stop_cause(loop) is StopCause.COLLAPSE:
         cause += ", so its loop has paused itself"
         if loop.why.startswith(safeguards.COLLAPSED_AND):
             cause += f" ({loop.why.removeprefix(safeguards.COLLAPSED_AND)})"
-    fix = _way_back(training, number)
     if rise_elo := protection.rise_elo(training.tables, training.key):
         cause += f", but its models are rising by an estimated {rise_elo} Elo a generation"
         if training.is_running:
             cause += ", and its loop goes on"
         fix = f"{LARGER_NETWORK}; {fix}"
     return training.problem(Kind.MODELS_COLLAPSED, ERROR, "has collapsed", cause, fix, None, *told)
+
+
+def _with_way_back(training: Training, cause: str, strongest: int) -> tuple[str, str]:
+    """Return the cause with the change that is suspected, and the step that takes it back."""
+    loop = training.loop
+    number, changed = (strongest, "") if loop is None else _last_good(training.tables, loop, strongest)
+    return cause + (f", after a change of {changed}" if changed else ""), _way_back(training, number)
 
 
 def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
@@ -263,7 +274,7 @@ def still_open(tables: Tables, problems: Sequence[Problem]) -> list[Problem]:
 def _losing(training: Training, verdict: Verdict) -> Problem:
     cause = f'the answer to "Getting stronger?" is "{verdict["answer"]}" at generation {verdict["generation"]}'
     strongest = protection.strongest_of(training.tables, training.key)
-    fix = _way_back(training, strongest[0] if strongest else verdict["first_generation"] or 0)
+    cause, fix = _with_way_back(training, cause, strongest[0] if strongest else verdict["first_generation"] or 0)
     keys = State.PLATEAU.value, State.LOSING.value
     problem = training.problem(Kind.NOT_IMPROVING, ERROR, STALLED[State.LOSING], cause, fix, None, *keys)
     if training.loop is None or problem.notice is None:

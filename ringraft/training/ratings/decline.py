@@ -101,11 +101,12 @@ def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
 def is_slight(match: Mapping[str, Any], run_lead: float = 0.0) -> bool:
     """Return whether a match's report has points, and its sides are too close in them for a fall.
 
-    The points of a zero-sum game have no size of their own, so the lead that the run has earned counts too.
+    The measure is the lead that the run has earned, because a game's points may lie around any number. Without such a
+    lead, it is the points themselves.
     """
     if not (points := match.get("points")):
         return False
-    size = max(run_lead, *(abs(points[side]["value"]) for side in ("candidate", "opponent")))
+    size = run_lead or max(abs(points[side]["value"]) for side in ("candidate", "opponent"))
     return bool(abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size)
 
 

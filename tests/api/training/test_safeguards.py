@@ -312,6 +312,18 @@ async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, to
     assert toy.loop.state == "ACTIVE"
 
 
+async def test_a_slow_decline_that_pauses_as_a_plateau_is_not_told_to_resume(run, toy):
+    toy.gain = 0
+    await toy.start(on_plateau="pause")
+    await toy.until(16)
+    await toy.set(params={"width": 2})
+    toy.gain = -12
+    await toy.until(30)
+    problem = toy.problems["not_improving"]
+    assert toy.loop.state == "PAUSED" and problem.cause == Naming("getting weaker", "params.width")
+    assert "loop recover" in problem.fix
+
+
 @pytest.mark.parametrize("action", ["warn", "pause"])
 async def test_a_plateau_says_what_the_last_third_gained_and_cost(run, toy, action):
     await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
