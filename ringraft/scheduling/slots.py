@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 
 from ringraft.scheduling import copies
 from ringraft.state.commands import Claim
+from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.claim import spare_of
 from ringraft.state.queue.scheduling.policy import (
@@ -253,7 +254,7 @@ class Slots:
         """
         free_slots = 0 if claimer is None else max(1, len(self._moves_on(claimer)))
         competitors = {(one.taker.key, one.taker.campaign): one for one in _waiting(tables)}
-        for item in _running(tables):
+        for item in _in_slots_of_engines(tables):
             if item.spec.id not in self._moves and (holding := competitors.get(_name_of(tables, item))) is not None:
                 holding.held += 1
         for move in self._moves.values():
@@ -353,6 +354,25 @@ def _name_of(tables: Tables, item: Item) -> _Name:
 def _running(tables: Tables) -> Iterator[Item]:
     for node_id in tables.indexes.leases:
         yield from _running_on(tables, node_id)
+
+
+def _in_slots_of_engines(tables: Tables) -> Iterator[Item]:
+    """Yield the running items, but not those without a GPU that leave no GPU of their worker idle."""
+    running = list(_running(tables))
+    engines = {item.spec.shape for item in running if is_continuous(tables, item)}
+    need_gpus = bool(engines) and all(_has_gpu(tables.requirements_of(shape)) for shape in engines)
+    for item in running:
+        assert item.grant is not None
+        if need_gpus and not _has_gpu(item.spec.new.requirements):
+            spare = _spare_without(tables, item.grant.node_id.lower(), [item])
+            if not any(spare.refuses(shape) is None and spare.has_resources(shape) for shape in engines):
+                continue
+        yield item
+
+
+def _has_gpu(requirements: bytes) -> bool:
+    need = need_of(requirements)
+    return bool(need.gpus or need.fraction)
 
 
 def _running_on(tables: Tables, node_id: str) -> list[Item]:

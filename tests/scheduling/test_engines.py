@@ -10,7 +10,7 @@ from ringraft.scheduling.slots import Slots
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import declaration
-from tests.scheduling.leader import Leader
+from tests.scheduling.leader import Leader, gpus
 from tests.state.support import code, new_item
 
 REPORT_MS, WARM_UP_MS = 60_000, 240_000
@@ -234,6 +234,18 @@ def test_a_job_for_a_whole_worker_stops_only_the_engines_of_one():
             if fleet.tables.items[name].end is not None:
                 break
         assert fleet.tables.items[name].end is not None and stops == 2
+
+
+def test_jobs_that_run_beside_the_engines_use_up_no_share_of_their_slots():
+    fleet, cards = Fleet(0), msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * 4, "cpus": 16})
+    fleet.join("w0", capabilities=cards)
+    fleet.add_run("a", requirements=gpus(1))
+    playing = [fleet.claim_on("w0") for _ in range(4)]
+    for _ in range(8):
+        fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"cpus": 1}))))
+        assert fleet.claim_on("w0")
+    fleet.done(ops.Add(new_item(work_type="job", requirements=gpus(1))))
+    assert [fleet.ask(lease, slots=16) for lease in playing] == ["stop", "next", "next", "next"]
 
 
 def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():
