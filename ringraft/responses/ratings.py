@@ -329,6 +329,7 @@ class Experiment(Cost):
     difference: Interval | None
     points: MatchPoints | None
     """Against the anchor, of the newest model up to `rated_generation` that has played it."""
+    points_generation: NotRequired[int]
     curve: list[CurvePoint]
     group: str
     seed: int | None

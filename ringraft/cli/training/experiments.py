@@ -30,7 +30,15 @@ from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS, interval_columns, pairs_text, rating_columns, short_agent, with_lead
+from ringraft.cli.training.agents import (
+    BOUNDS,
+    interval_columns,
+    pairs_text,
+    rating_columns,
+    short_agent,
+    with_columns,
+    with_lead,
+)
 from ringraft.cli.training.loops import HOW_TO_PRICE
 from ringraft.client import ApiError
 from ringraft.client.ratings import Ratings
@@ -228,6 +236,8 @@ def _print_comparison(found: Body) -> None:
         "+SEED#": lambda row: row.get("seed"),
     }
     columns = with_lead(columns, ranked, before="!ELO#")
+    if any(row.get("points_generation") not in (None, row.get("rated_generation")) for row in ranked):
+        columns = with_columns(columns, {"!AT GEN#": lambda row: row.get("points_generation")}, before="!ELO#")
     Rows("", columns, f"{found['config']} has no runs; start one with `ringraft loop start`")(ranked)
     if ranked and output_options().has_headings:
         if found.get("group_verdict") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):

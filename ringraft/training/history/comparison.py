@@ -104,8 +104,10 @@ def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
             row["rated_generation"], row["is_anchored"] = line.generations[model], rating.is_confirmed
             row["elo"], row["error"] = rating.elo, rating.error
             rated.append((row, rating))
-            agents = (line.rated[one].model for one in reversed(models[: models.index(model) + 1]))
-            row["points"] = match_view(next(filter(None, map(anchor_games.get, agents)), Tally()))
+            until_best = reversed(models[: models.index(model) + 1])
+            if scored := next((one for one in until_best if line.rated[one].model in anchor_games), None):
+                row["points"] = match_view(anchor_games[line.rated[scored].model])
+                row["points_generation"] = line.generations[scored]
     rated.sort(key=lambda pair: (not pair[1].is_confirmed, -pair[1].elo))
     if ratings.points:
         rated = _by_points(rated, ratings)

@@ -99,12 +99,12 @@ class Scale:
         return None
 
     def unmeasured(self, result: Result, length: int) -> int | None:
-        """Return the generation of the run's best model at that length, if only an older one has a score."""
+        """Return the generation of the run's best model at that length, if only an older one is measured."""
         line = result.entry.line
         last = min(length, line.generations.get(line.best or "", length))
         bests = (model for model in line.bests if model in line.generations and model not in line.abandoned)
         newest = max((number for number in map(line.generations.__getitem__, bests) if number <= last), default=0)
-        return newest if self.is_score and newest > result.generation else None
+        return newest if newest > result.generation else None
 
     def has_all(self, results: Sequence[Result]) -> bool:
         """Return whether the results are on one scale."""
@@ -174,15 +174,15 @@ def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[R
     return views, verdict if len(groups) < len(entries) else None
 
 
-def _missing_scores(groups: Sequence[Group], scale: Scale) -> list[str]:
-    """Return the best models, as ``RUN@N``, for which an older one stands. Few models play the anchor."""
+def _missing_scores(groups: Sequence[Group], scale: Scale) -> list[tuple[Result, int]]:
+    """Return the results that stand for a later best model, with its generation. Few models play the anchor."""
     tested = (group for group in groups if len(group.results) >= scatter.RUNS_MIN)
     found = ((one, scale.unmeasured(one, group.length or 0)) for group in tested for one in group.results)
-    return [f"{result.entry.row['config']}@{number}" for result, number in found if number]
+    return [(result, number) for result, number in found if number]
 
 
 def _measured_length(groups: Sequence[Group], scale: Scale) -> int | None:
-    """Return the last generation after which the best model of each run has a score, or None."""
+    """Return the last generation after which the best model of each run is measured, or None."""
     tested = [group for group in groups if len(group.results) >= scatter.RUNS_MIN]
     entries, length = [result.entry for group in tested for result in group.results], tested[0].length or 0
     while length >= max(entry.recipe.first_generation for entry in entries):
@@ -195,12 +195,15 @@ def _measured_length(groups: Sequence[Group], scale: Scale) -> int | None:
     return None
 
 
-def _unmeasured_warning(missing: Sequence[str], scale: Scale) -> str | None:
+def _unmeasured_warning(missing: Sequence[tuple[Result, int]], scale: Scale) -> str | None:
     if not missing:
         return None
-    anchor = scale.ratings.anchor or "random"
-    command = f"""ringraft gauntlet start {missing[0]} 'opponents=["{anchor}"]'"""
-    return f"A later comparison needs games of {first_few(missing)} against {anchor}, such as `{command}` plays."
+    models = [f"{result.entry.row['config']}@{number}" for result, number in missing]
+    older, _ = missing[0]
+    command = f"ringraft elo match {models[0]} {older.entry.row['config']}@{older.generation}"
+    if scale.is_score:
+        command = f"""ringraft gauntlet start {models[0]} 'opponents=["{scale.ratings.anchor or "random"}"]'"""
+    return f"A later comparison needs games of {first_few(models)}, such as `{command}` plays."
 
 
 def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:

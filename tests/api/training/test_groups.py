@@ -41,6 +41,17 @@ async def test_the_scatter_of_three_seeds_shows_a_lead_that_a_match_must_confirm
     assert verdict["state"] == state and words in verdict["detail"]
 
 
+async def test_groups_without_rating_games_are_compared_at_a_generation_that_all_have_measured(lab):
+    for rate, (name, generations) in enumerate([("short", 8), ("long", 10)]):
+        for seed in (1, 2):
+            settings = SMALL | {"generations": generations, "gate": False, "rating_share": 0, "params": {"rate": rate}}
+            await lab.post("/loop/start", board_type="toy", name=f"{name}-seed{seed}", **settings)
+            await lab.work()
+    groups, verdict = await lab.compare()
+    assert len({result["generation"] for group in groups.values() for result in group["results"]}) == 1
+    assert "ringraft elo match toy_2p:long-seed" in verdict["warning"]
+
+
 async def test_one_lucky_seed_is_no_better_setting(lab):
     await lab.train("fast-seed1", 900, **FAST)
     await lab.train("slow-seed1", 600)

@@ -110,6 +110,8 @@ async def test_groups_are_compared_at_a_generation_that_all_have_measured(lab, e
             await lab.work()
     groups, verdict = await lab.compare()
     assert verdict["top"] == "new" and {group["generation"] for group in groups.values()} <= {6, 7}
+    runs = json.loads(await elo("compare toy --json"))["experiments"]
+    assert [run["points_generation"] for run in runs] == [run["rated_generation"] for run in runs]
     while "gauntlet" in (verdict["warning"] or ""):
         command = shlex.split(verdict["warning"].split("`")[1])[1:]
         assert (await asyncio.to_thread(run_at, lab.api.node.url, *command))[0] == 0
