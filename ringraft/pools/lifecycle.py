@@ -383,8 +383,8 @@ class _Round:
 
     def _surplus(self, staying: list[MachineRecord]) -> Iterator[MoveMachine]:
         """Give back what exceeds ``machines_max`` or is not needed, the least useful first."""
-        order, seen, leases = self._record.order, self._seen, self._tables.indexes.leases
-        staying.sort(key=lambda one: (len(leases.get(one.node_id, ())), one.state == RUNNING, self._used_ms(one)))
+        order, seen = self._record.order, self._seen
+        staying.sort(key=lambda one: (*self._work_on(one), one.state == RUNNING, self._used_ms(one)))
         kept, running = len(staying), sum(one.state == RUNNING for one in staying)
         for machine in staying:
             if kept > order.machines_max:
@@ -402,6 +402,11 @@ class _Round:
             if step is not None:
                 kept, running = kept - 1, running - (machine.state == RUNNING)
                 yield step
+
+    def _work_on(self, machine: MachineRecord) -> tuple[int, int]:
+        """Count the machine's jobs, which a drain may have to await for days, and all its items."""
+        held = [self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(machine.node_id, ())]
+        return sum(not item.spec.new.class_key for item in held), len(held)
 
     def _is_unused(self, machine: MachineRecord) -> bool:
         return not machine.has_worked and machine.node_id not in self._seen.activity.busy_ms

@@ -21,7 +21,7 @@ from ringraft.problems.problem import ERROR, HEALTH_FIXES, INFO, WARNING, Notice
 from ringraft.responses.cluster import QuotaRefusal
 from ringraft.scheduling.speeds import keeps_being_late
 from ringraft.settings.tree import NotifySettings
-from ringraft.state.pools.machines import is_given_back
+from ringraft.state.pools.machines import DELETING, DRAINING, is_given_back
 from ringraft.state.queue.scheduling.suspension import explanation
 from ringraft.state.records import WorkerFaultRecord
 from ringraft.state.tables import Tables
@@ -179,7 +179,8 @@ def over_quota(refusals: Sequence[QuotaRefusal]) -> Iterator[Problem]:
 
 
 def drained_nodes(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
-    up = (one.member.node_id.lower() for one in machines if one.is_up)
+    leaving = {name for name, rented in tables.machines.items() if rented.state in (DRAINING, DELETING)}
+    up = (name for one in machines if one.is_up and (name := one.member.node_id.lower()) not in leaving)
     if records := [tables.drained[name] for name in up if name in tables.drained and name not in tables.distrusts]:
         cause = f"drained, so given no work: {listed([one.node_id for one in records])}"
         fix, since_ms = f"run ringraft node undrain {records[0].node_id}", min(one.since_wall_ms for one in records)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgpack
 import pytest
 
 from ringraft.pools.providers.base import Cause, Offer, Phase, ProviderError
+from ringraft.problems.nodes import drained_nodes
 from ringraft.state import commands as ops
 from ringraft.state.model import RUN_TYPE
 from ringraft.state.queue.scheduling.run_items import run_requirements
@@ -205,6 +208,23 @@ async def test_machines_min_are_kept_without_work_and_a_lower_machines_max_gives
     assert world.states() == ["running"] * 3
     world.add_pool(machines_min=1, machines_max=1)
     await world.until(lambda: len(world.market.live()) == 1, 5)
+
+
+@simulated
+async def test_a_lower_machines_max_keeps_the_machine_of_a_job_and_advises_no_undrain(world):
+    world.add_pool(machines_min=2)
+    await world.until(lambda: world.states() == ["running"] * 2, 90)
+    world.run_s = 10_000
+    world.add(1)
+    await world.until(lambda: world.tables.indexes.leases, 10)
+    [with_job] = world.tables.indexes.leases
+    world.play_for_ever()
+    await world.until(lambda: len(world.tables.indexes.leases) == 2, 10)
+    world.add_pool(machines_max=1)
+    await world.until(lambda: "draining" in world.states(), 10)
+    assert world.tables.machines[with_job].state == "running"
+    up = [SimpleNamespace(member=SimpleNamespace(node_id=name), is_up=True) for name in world.tables.machines]
+    assert world.tables.drained and not list(drained_nodes(world.tables, up))
 
 
 @simulated
