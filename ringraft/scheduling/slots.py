@@ -140,7 +140,9 @@ class Slots:
             return self._moves[item.spec.id].taker
         room = self._room(tables, item, log_ms - warm_up_ms)
         if (shape := room.reserved) is not None and not room.after_moves.fits(shape) and room.without_all.fits(shape):
-            return _queue_of(class_of_shape(shape))
+            # Another engine that would only take this one's place must compete for it.
+            if not (plays_continuously(tables, shape.work_type, shape.variant) and room.without_this.fits(shape)):
+                return _queue_of(class_of_shape(shape))
         for shape in _urgent_for(tables, room):
             if _fits_beside(tables, shape, item, room.node_id, worker_slots):
                 continue

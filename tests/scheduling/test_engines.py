@@ -248,6 +248,18 @@ def test_jobs_that_run_beside_the_engines_use_up_no_share_of_their_slots():
     assert [fleet.ask(lease, slots=16) for lease in playing] == ["stop", "next", "next", "next"]
 
 
+def test_an_engine_does_not_stop_to_make_room_for_one_like_it():
+    fleet, quarter = Fleet(0), msgpack.packb({"gpu": {"count": 0.25}})
+    fleet.join("w0", capabilities=msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * 2}))
+    fleet.done(ops.Add(new_item(work_type="job", requirements=quarter)))
+    fleet.claim_on("w0")
+    fleet.add_run("a", weight=100, requirements=gpus(1))
+    engine = fleet.claim_on("w0")
+    fleet.done(ops.Add(new_item(work_type="job", requirements=quarter)))
+    fleet.claim_on("w0")
+    assert fleet.tables.reservations["w0"].shape.work_type == "selfplay" and fleet.ask(engine, slots=4) == "next"
+
+
 def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():
     fleet = Fleet(1)
     fleet.add_run("a")
