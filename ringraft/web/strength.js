@@ -13,6 +13,14 @@ const UNEVEN = "Uneven matches";
 const AGE_NOTICED_S = 120;
 const PROBLEMS_S = 3;
 
+/** The same short answers as the command line's, by the start of a verdict's detail. */
+const EXACT_ANSWERS = {
+  "Clearly stronger than generation": "Stronger, recent gain not confirmed",
+  "No gain was shown": "No gain shown",
+};
+
+const shortAnswer = (answer, detail) =>
+  Object.entries(EXACT_ANSWERS).find(([start]) => detail.startsWith(start))?.[1] ?? answer;
 const isRated = (model) => model.elo !== null;
 
 /** The promoted model. Without one, the model with the highest rating. */
@@ -36,7 +44,7 @@ export function strengthVerdict(progress) {
   const { models, games } = progress;
   // A node that forwards the request to a voter of an earlier release gets no verdict.
   const { state, answer, detail, gain, fall } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
-  const shown = { color: VERDICT_COLORS[state] ?? "gray", answer, detail };
+  const shown = { color: VERDICT_COLORS[state] ?? "gray", answer: shortAnswer(answer, detail), detail };
   const best = bestModel(progress);
   if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
@@ -63,7 +71,7 @@ export function strengthVerdict(progress) {
 /** The server's verdict in a few words. Uneven matches and a fall go before the gain. */
 export function verdictBadge({ state, answer, detail, fall = null, uneven_score: unevenScore = null }) {
   if (unevenScore !== null) return h("span", { title: detail }, badge(UNEVEN, "red"));
-  const shown = fall ? badge(...FALLS[fall]) : badge(answer, VERDICT_COLORS[state]);
+  const shown = fall ? badge(...FALLS[fall]) : badge(shortAnswer(answer, detail), VERDICT_COLORS[state]);
   return h("span", { title: detail }, shown);
 }
 

@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from chaos.providers.server import stand_in
+from ringraft.base.outcomes import EXACT_ANSWERS
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
@@ -560,6 +561,9 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")
+    for start, short in EXACT_ANSWERS.items():
+        progress["verdict"]["detail"] = f"{start} 1."
+        assert (await page.evaluate(script.format(json.dumps(progress))))["answer"] == short
     progress["verdict"]["uneven_score"] = 0.75
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["headline"]) == ("red", "Uneven matches")
