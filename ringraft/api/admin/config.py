@@ -23,7 +23,6 @@ log = logging.getLogger(__name__)
 
 MODE = "consensus.mode"
 MEMBERSHIP = "membership.mode"
-"""The pause before retrying a change that conflicted with another one."""
 
 
 def _is_switch(key: str) -> bool:
