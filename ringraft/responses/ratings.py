@@ -329,7 +329,7 @@ class Experiment(Cost):
     difference: Interval | None
     points: MatchPoints | None
     """Against the anchor, of the newest model up to `rated_generation` that has played it."""
-    points_generation: NotRequired[int]
+    points_generation: int | None
     curve: list[CurvePoint]
     group: str
     seed: int | None

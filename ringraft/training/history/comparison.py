@@ -73,6 +73,7 @@ def entry(
         "is_anchored": False,
         "difference": None,
         "points": None,
+        "points_generation": None,
         "curve": [],
         "group": name_of(key),
         "seed": recipe.seed,
