@@ -169,12 +169,15 @@ def test_a_crash_is_reproduced_with_the_seed_that_its_engine_got(go):
 
 
 def test_a_crash_that_no_item_follows_is_counted(go):
-    script = 'echo x > $1/a.games; echo \'{{"file": "a.games", "games": 5}}\'; echo no card >&2; exit 3'
-    go.add_engine(command=["sh", "-c", script, "{models_dir}", "{out}"])
+    """The first program crashes before its item has its games, so no stop can come before its exit."""
+    script = 'echo $$ > $1/a.games; echo \'{{"file": "a.games", "games": 5}}\'; '
+    script += "mkdir $2 2>/dev/null || exec sleep 3600; echo no card >&2; exit 3"
+    go.add_engine(command=["sh", "-c", script, "{models_dir}", "{out}", str(go.directory / "has-crashed")])
     go.player("w1")
-    loop = go.loop("go", "generations=1", "num_games=5")
+    loop = go.loop("go", "generations=1", "num_games=10", "games_per_item=10")
+    eventually(lambda: go.games() == 10)
     [failure] = eventually(lambda: json.loads(go.cli("loop", "status", loop, "--json").stdout)["failures"])
-    assert (failure["failed"], "no card" in failure["error"], go.items("FAILED"), go.games()) == (1, True, [], 5)
+    assert (failure["failed"], "no card" in failure["error"], go.items("FAILED")) == (1, True, [])
 
 
 def test_status_and_loop_start_name_items_that_are_too_long_for_slurms_jobs(tmp_path, monkeypatch):
