@@ -203,7 +203,7 @@ def _unmeasured_warning(missing: Sequence[tuple[Result, int]], scale: Scale) -> 
     command = f"ringraft elo match {models[0]} {older.entry.row['config']}@{older.generation}"
     if scale.is_score:
         command = f"""ringraft gauntlet start {models[0]} 'opponents=["{scale.ratings.anchor or "random"}"]'"""
-    return f"A later comparison needs games of {first_few(models)}, such as `{command}` plays."
+    return f"A comparison at a later generation needs games of {first_few(models)}; `{command}` plays some."
 
 
 def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:
