@@ -277,6 +277,7 @@ EVERY_OP_SINCE_12 = (
     ops.NoteUpload(bytes(32)),
     ops.GrantSuccessor("a", 4096, "w1", "b"),
 )
+"""The commands that version 12 introduced or gave a new field."""
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -372,6 +373,13 @@ def test_commands_of_version_10_are_as_they_were_written(request: pytest.Fixture
 def test_commands_of_version_11_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_11)
     stored = golden("entry_commands_v11.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
+
+
+def test_commands_of_version_12_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_12)
+    stored = golden("entry_commands_v12.msgpack", encode_entry(entry), request)
     assert decode_entry(stored) == entry
     assert encode_entry(entry) == stored
 
@@ -556,7 +564,7 @@ def every_record_since_7(version: int) -> StateMachine:
     return machine
 
 
-@pytest.mark.parametrize("version", [7, 8, 9, 10, 11])
+@pytest.mark.parametrize("version", [7, 8, 9, 10, 11, 12])
 def test_snapshot_and_archived_items_since_version_7_are_read_and_written(version, request, monkeypatch):
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(version)
