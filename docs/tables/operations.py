@@ -24,7 +24,7 @@ from ringraft.state.cluster.decide import credential, enrolment
 from ringraft.state.pools import decide as pools
 from ringraft.state.training.decide.promotion import FORMER_MAX
 from ringraft.worker.bundles.cache import BUNDLES_MAX
-from ringraft.worker.files import artifacts, checkpoint_files
+from ringraft.worker.files import artifacts, checkpoint_files, output_packs
 from ringraft.worker.reporting import tensorboard
 
 
@@ -57,6 +57,7 @@ _JOBS = {
     "Entries of an input directory": f"{packed_directory.ENTRIES_MAX:,}",
     "A secret of `worker.secrets`": size(secrets.BYTES_MAX),
     "Files of a checkpoint": f"{checkpoint_files.ENTRIES_MAX:,}",
+    "Files in `{out}`, over all attempts of a job": f"{output_packs.FILES_MAX:,}",
     "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",
     "A line of metrics": size(output.POINT_BYTES_MAX),
     "Points of a series, before it is thinned": f"{output.SERIES_POINTS_MAX:,}",

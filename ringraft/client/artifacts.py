@@ -6,19 +6,24 @@ import asyncio
 import itertools
 import shutil
 import tarfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base import saved_output
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.base.mac_files import path_key
+from ringraft.base.saved_output import SavedFile, listing_hash
+from ringraft.base.scratch import scratch_directory
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.items import Items
 from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
 
 MISSING_SHOWN: Final = 5
+SAVES_TRIED: Final = 5
+"""A running job may replace its saved output during a download, which then goes on with the new one."""
 
 Item = Mapping[str, Any]
 
@@ -82,11 +87,11 @@ def unfinished_note(work_ids: list[str]) -> str:
 
 def downloadable(item: Item) -> Item:
     """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
-    if item["state"] != "COMPLETED" and not item.get("partial_artifacts"):
+    if item["state"] != "COMPLETED" and not item.get("partial_artifacts") and listing_hash(item) is None:
         hint = f"; for its checkpoint, run ringraft work download {item['work_id']} --checkpoint"
         raise TransferError(
             f"item {item['work_id']} is {item['state']}; only a completed item has artifacts, "
-            f"and no failed attempt has left a file{hint if item.get('checkpoint') else ''}"
+            f"and no failed attempt or checkpoint has left a file{hint if item.get('checkpoint') else ''}"
         )
     return item
 
@@ -107,19 +112,29 @@ async def group_items(client: Client, group: str) -> list[Item]:
 
 def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
     """List the artifacts of ``items`` with their local paths. Entries without a SHA-256, such as URLs, are skipped."""
-    wanted = []
-    item_directories = _Paths(to)
-    for item in items:
-        paths = _Paths(item_directories.take(safe_name(item["work_id"]) or "item") if by_item else to)
-        listed = item.get("artifacts") or item.get("partial_artifacts")
-        for entry in listed if isinstance(listed, list) else ():
-            sha256 = entry.get("sha256") if isinstance(entry, dict) else None
-            if isinstance(sha256, str) and SHA256.match(sha256):
-                name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])
-                size = entry["bytes"] if isinstance(entry.get("bytes"), int) else 0
-                unpack_to = paths if name == OVERFLOW_NAME and "packed" in entry else None
-                wanted.append(Artifact(item["work_id"], name, sha256, size, paths.take(name), unpack_to))
+    wanted: list[Artifact] = []
+    for item, directory in _directories(items, to, by_item=by_item):
+        wanted += _plan_item(item, _Paths(directory))
     return wanted
+
+
+def _directories(items: Iterable[Item], to: Path, *, by_item: bool) -> Iterator[tuple[Item, Path]]:
+    paths = _Paths(to)
+    for item in items:
+        yield item, paths.take(safe_name(item["work_id"]) or "item") if by_item else to
+
+
+def _plan_item(item: Item, paths: _Paths, saved_hashes: Collection[str] = ()) -> Iterator[Artifact]:
+    """``saved_hashes`` are those of the item's saved output. It also has the files of a failed attempt's archive."""
+    listed = item.get("artifacts") or item.get("partial_artifacts")
+    for entry in listed if isinstance(listed, list) else ():
+        sha256 = entry.get("sha256") if isinstance(entry, dict) else None
+        if isinstance(sha256, str) and SHA256.match(sha256):
+            name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])
+            size = entry["bytes"] if isinstance(entry.get("bytes"), int) else 0
+            unpack_to = paths if name == OVERFLOW_NAME and "packed" in entry else None
+            if sha256 not in saved_hashes and not (unpack_to and saved_hashes):
+                yield Artifact(item["work_id"], name, sha256, size, paths.take(name), unpack_to)
 
 
 def plan_records(sampled: Iterable[Item], to: Path) -> list[Artifact]:
@@ -135,6 +150,111 @@ async def folded_note(client: Client, group: str) -> str | None:
         f"the self-play and match items of {group} until {until} were folded into totals, and are left out; "
         "'ringraft model games GAME --to DIR' has a sample of their records, and 'ringraft dataset export' their games"
     )
+
+
+async def download_items(
+    client: Client, items: Iterable[Item], to: Path, progress: Progress | None, *, by_item: bool
+) -> list[Artifact]:
+    """Download the artifacts of completed items, and what the others have stored so far."""
+    saved: list[Artifact] = []
+    wanted: list[Artifact] = []
+    incomplete = []
+    for item, directory in _directories(items, to, by_item=by_item):
+        output = _OutputDownload(client, item, directory, to, progress)
+        if not await output.run():
+            incomplete.append(item["work_id"])
+        saved += output.saved
+        wanted += _plan_item(output.item, output.paths, {artifact.sha256 for artifact in output.saved})
+    saved += await download(client, wanted, to, progress)
+    if incomplete:
+        raise TransferError(
+            f"a part of the saved output of {', '.join(incomplete[:MISSING_SHOWN])} has expired, was replaced, or is "
+            f"on no reachable node; {len(saved)} files were saved in {to}. Try again later"
+        )
+    return saved
+
+
+class _OutputDownload:
+    """Downloads the output that is stored with one item's checkpoint."""
+
+    def __init__(self, client: Client, item: Item, directory: Path, to: Path, progress: Progress | None) -> None:
+        self.item = item
+        """The item as it was last read. It may have completed meanwhile."""
+        self.paths = _Paths(directory)
+        self.saved: list[Artifact] = []
+        self._client = client
+        self._directory = directory
+        self._to = to
+        self._progress = progress
+        self._done_bytes = self._total_bytes = 0
+
+    async def run(self) -> bool:
+        """Return False if some of it is on no node. The other files are saved then."""
+        for _ in range(SAVES_TRIED):
+            self.paths, self.saved = _Paths(self._directory), []
+            if (sha256 := listing_hash(self.item)) is None:
+                return True
+            await asyncio.to_thread(self._to.mkdir, parents=True, exist_ok=True)
+            with scratch_directory(self._to) as scratch:
+                if await self._download(sha256, scratch):
+                    return True
+            self.item = await Items(self._client).get(self.item["work_id"])
+            if listing_hash(self.item) == sha256:
+                break
+        return False
+
+    async def _download(self, sha256: str, scratch: Path) -> bool:
+        fetched = scratch / "fetched"
+        if not await self._fetch(sha256, fetched, None):
+            return False
+        listing = await asyncio.to_thread(saved_output.read_listing, fetched)
+        lacking = await asyncio.to_thread(self._lacking, listing.files)
+        targets = {scratch / str(number): file for number, file in enumerate(lacking.values())}
+        by_pack = await asyncio.to_thread(saved_output.create_files, targets)
+        self._done_bytes, self._total_bytes = 0, sum(listing.packs.get(pack, 0) for pack in by_pack)
+        broken: set[Path] = set()
+        # The newest packs come first, because the next save is most likely to replace them.
+        for pack, placements in reversed(by_pack.items()):
+            if await self._fetch(pack, fetched, self._report):
+                await asyncio.to_thread(saved_output.unpack, fetched, placements)
+            else:
+                broken.update(placement.path for placement in placements)
+            self._done_bytes += listing.packs.get(pack, 0)
+        whole = {path: artifact for path, artifact in zip(targets, lacking, strict=True) if path not in broken}
+        await asyncio.to_thread(self._install, whole)
+        return not broken
+
+    def _lacking(self, files: Iterable[SavedFile]) -> dict[Artifact, SavedFile]:
+        """Give each file its path, and return those that are not there yet."""
+        files = saved_output.distinct(files)
+        names, lacking = saved_output.result_names((file.name, file.sha256) for file in files), {}
+        for file in files:
+            name = names[file.name, file.sha256]
+            artifact = Artifact(self.item["work_id"], name, file.sha256, file.size_bytes, self.paths.take(name))
+            _make_parent(artifact.path, self._to)
+            if _is_downloaded(artifact):
+                self.saved.append(artifact)
+            else:
+                lacking[artifact] = file
+        return lacking
+
+    def _install(self, unpacked: Mapping[Path, Artifact]) -> None:
+        for path, artifact in unpacked.items():
+            path.replace(artifact.path)
+            self.saved.append(artifact)
+
+    async def _fetch(self, sha256: str, path: Path, progress: Progress | None) -> bool:
+        try:
+            await get_file(self._client, sha256, path, progress)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            return False
+        return True
+
+    def _report(self, part: int, _size: int) -> None:
+        if self._progress is not None:
+            self._progress(self._done_bytes + part, max(self._total_bytes, self._done_bytes + part))
 
 
 async def download(client: Client, wanted: list[Artifact], to: Path, progress: Progress | None) -> list[Artifact]:

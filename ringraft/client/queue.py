@@ -184,7 +184,7 @@ class Queue:
     ) -> list[Path]:
         """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``. Returns the files' paths.
 
-        The files that failed attempts left are saved too, but never returned, because they may be unfinished. For one
+        The files of failed or running attempts are saved too, but not returned, as they may be unfinished. For one
         item that has not completed, TransferError is then raised; for a group, a warning is logged.
         Also raises TransferError and OSError.
         """
@@ -194,8 +194,7 @@ class Queue:
             items = [artifacts.downloadable(await Items(self.client).get(str(work_id)))]
         else:
             items = reruns.current_items(await artifacts.group_items(self.client, group))
-        wanted = artifacts.plan(items, Path(to), by_item=group is not None)
-        saved = await artifacts.download(self.client, wanted, Path(to), progress)
+        saved = await artifacts.download_items(self.client, items, Path(to), progress, by_item=group is not None)
         unfinished = artifacts.unfinished(items, saved)
         if group is None and items[0]["state"] != "COMPLETED":
             note = artifacts.unfinished_note([items[0]["work_id"]])

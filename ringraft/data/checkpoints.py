@@ -5,7 +5,7 @@ of an artifact or an upload with the same content, and deleting it early affects
 
 A save refers only to new files and to files of a save that the item still lists. So a file is garbage once the item is
 completed, or once the item lists a save that is at least as new and none with the file. It never becomes live again,
-so the rule needs no clock, and a stale read of the item is safe.
+so the rule needs no clock, and a stale read of the item is safe. A job's saved output is one more such save.
 
 The files of a trainer's state follow the same rule, with their dataset in place of the item, and with the kept states
 of earlier generations among the saves. They are deleted only after a delay, because an export or a backup may be
@@ -74,7 +74,9 @@ def is_garbage(sha256: str, origin: Origin, item: Mapping[str, Any]) -> bool:
     if current is None:
         # The token is compared because an earlier item may have had the same id.
         return item["state"] == "COMPLETED" and any(one["token"] >= origin.token for one in item["history"])
-    saves = current.get("saves") or [current]
+    saves = list(current.get("saves") or [current])
+    if "output" in current:
+        saves.append(current["output"])
     # The members of a gang have consecutive tokens, and each counts its own saves.
     return all(sha256 not in save["files"] for save in saves) and any(
         origin.serial <= save["serial"]

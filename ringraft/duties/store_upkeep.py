@@ -87,6 +87,8 @@ class _Saves:
                 for save in reversed(() if item.checkpoint is None else item.checkpoint.kept):
                     if save.token in recorded:
                         recorded[save.token] = (save.token, save.serial)
+                if item.checkpoint is not None and (output := item.checkpoint.output) and output.token in recorded:
+                    recorded[output.token] = max(recorded[output.token], (output.token, output.serial))
         return cls((index + 1) * TOKENS_PER_ENTRY - 1, recorded)
 
     def is_over(self, origin: Origin) -> bool:

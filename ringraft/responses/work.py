@@ -65,6 +65,7 @@ class RankSave(SavedFiles):
 
 class ItemCheckpoint(SavedFiles):
     saves: NotRequired[list[RankSave]]
+    output: NotRequired[SavedFiles]
 
 
 class ItemGame(TypedDict):
@@ -210,6 +211,8 @@ class Failed(TypedDict):
 
 class CheckpointSaved(TypedDict):
     status: Literal["saved"]
+    has_checkpoint: NotRequired[bool]
+    """Absent until all voters can store a job's output."""
 
 
 class Released(TypedDict):

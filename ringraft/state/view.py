@@ -47,6 +47,7 @@ from ringraft.state.records import (
     Cost,
     Item,
     Save,
+    SavedOutput,
     member_on,
     needs_code,
 )
@@ -212,10 +213,12 @@ def _checkpoint(saved: Checkpoint) -> ItemCheckpoint:
             {**_save(save), "rank": save.rank, "written_ms": save.written_ms, "is_last": save.is_last}
             for save in saved.saves
         ]
+    if saved.output is not None:
+        shown["output"] = _save(saved.output)
     return shown
 
 
-def _save(save: Save) -> SavedFiles:
+def _save(save: Save | SavedOutput) -> SavedFiles:
     files, saved_at = [sha256.hex() for sha256 in save.files], rfc3339(save.wall_ms)
     return {"token": save.token, "serial": save.serial, "bytes": save.size_bytes, "files": files, "saved_at": saved_at}
 

@@ -48,6 +48,8 @@ class FakeCluster:
         self.streamed: list[tuple[str, dict[str, Any]]] = []
         """The calls that came over the WebSocket stream. They are in ``calls`` too."""
         self.has_stream = True
+        self.stores_output = True
+        """If False, it is like voters of release 0.8."""
         self._tokens = itertools.count(4096)
         self._granted: dict[str, list[dict[str, Any]]] = {}
         self._changed = asyncio.Event()
@@ -184,12 +186,16 @@ class FakeCluster:
             raise refusal(409, "stale_token")
         if "checkpoint" in body:
             new, saves = body["checkpoint"] | {"token": body["token"]}, item.get("checkpoint", {}).get("saves", [])
-            item["checkpoint"] = new | {"saves": [new, *(saves[-1:] if new.get("replaces_newest") else saves[:1])]}
+            previous = saves[-1:] if new.get("replaces_newest") else saves[:1]
+            item["checkpoint"] = item.get("checkpoint", {}) | new | {"saves": [new, *previous]}
+        if "output" in body:
+            assert self.stores_output
+            item["checkpoint"] = item["checkpoint"] | {"output": body["output"] | {"token": body["token"]}}
         if "partial_artifacts" in body:
             item["partial_artifacts"] = body["partial_artifacts"]
         if "progress" in body:
             self.progress[body["work_id"]] = body["progress"]
-        return {"status": "saved"}
+        return {"status": "saved", **({"has_checkpoint": "checkpoint" in item} if self.stores_output else {})}
 
     def _held(self, body: dict[str, Any]) -> dict[str, Any]:
         item = self.items.get(body["work_id"])

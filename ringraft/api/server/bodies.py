@@ -125,11 +125,14 @@ CAUSE = Object(
         "file": Field(SUSPECT, "The file of its window that it may have failed on."),
     }
 )
+SAVE_FIELDS = {
+    "serial": Field(Integer(1), "The save's sequence number within this attempt.", required=True),
+    "files": Field(Array(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"), CHECKPOINT_FILES_MAX, 1), required=True),
+    "bytes": Field(Integer(0), "The size of the saved files.", required=True),
+}
 CHECKPOINT = Object(
     {
-        "serial": Field(Integer(1), "The checkpoint's sequence number within this attempt.", required=True),
-        "files": Field(Array(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"), CHECKPOINT_FILES_MAX, 1), required=True),
-        "bytes": Field(Integer(0), "The size of the checkpoint directory.", required=True),
+        **SAVE_FIELDS,
         "replaces_newest": Field(Boolean(), "The attempt resumed from the save before the newest."),
         "written_ms": Field(Integer(0), "In a gang: the Unix time at which it was written."),
         "is_last": Field(Boolean(), "In a gang: it was written after SIGTERM."),
@@ -281,6 +284,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
         "checkpoint": _by_token(
             checkpoint=Field(Nullable(CHECKPOINT), "The checkpoint. Its files must be replicated already."),
             progress=Field(Anything(), "At most 64 KiB."),
+            output=Field(Nullable(Object(SAVE_FIELDS)), "The output of all attempts, kept with the checkpoint."),
             partial_artifacts=Field(Anything(), "The files that a failed attempt has left, listed like artifacts."),
             hold_s=Field(
                 Nullable(AMOUNT), "Seconds to delay the next attempt while a checkpoint is saved; 0 ends the delay."

@@ -200,10 +200,11 @@ class Submission:
     def _checkpoint(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
         progress, saved, hold_s = body.get("progress"), body.get("checkpoint") or {}, body.get("hold_s")
+        output = body.get("output") or {}
         op = SaveCheckpoint(
             body["work_id"],
             body["token"],
-            serial=saved.get("serial", 0),
+            serial=(saved or output).get("serial", 0),
             files=tuple(map(bytes.fromhex, saved.get("files", ()))),
             size_bytes=saved.get("bytes", 0),
             progress=self._payload(progress, "/progress", faults),
@@ -213,6 +214,8 @@ class Submission:
             written_ms=saved.get("written_ms") or 0,
             is_last=bool(saved.get("is_last")),
             partial_artifacts=self._payload(body.get("partial_artifacts"), "/partial_artifacts", faults),
+            output_files=tuple(map(bytes.fromhex, output.get("files", ()))),
+            output_bytes=output.get("bytes", 0),
         )
         if faults:
             raise problem_from_faults(faults)

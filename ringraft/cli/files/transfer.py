@@ -103,8 +103,9 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 async def download(target: Target, work_id: str | None, group: str | None, to: Path, checkpoint: bool) -> int:
     """Download items' artifacts or checkpoints.
 
-    An item that has not completed gives the files that its failed attempts left. They may be unfinished, so the exit
-    code is then 1. With --group that is only a warning. Run the command again to resume an interrupted download.
+    An item that has not completed gives the files that were stored with its checkpoint, or that its failed attempts
+    left. They may be unfinished, so the exit code is then 1. With --group that is only a warning. Run the command again
+    to resume an interrupted download.
 
     \b
     Examples:
@@ -130,9 +131,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
             await download_checkpoints(target.client, found, to, by_item=work_id is None)
         return ExitCode.OK
     with local_files(), transfer_bar(work_id or str(group)) as progress:
-        saved = await artifacts.download(
-            target.client, artifacts.plan(found, to, by_item=work_id is None), to, progress
-        )
+        saved = await artifacts.download_items(target.client, found, to, progress, by_item=work_id is None)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
     if unfinished := artifacts.unfinished(found, saved):
         echo_err(f"warning: {artifacts.unfinished_note(unfinished)}")

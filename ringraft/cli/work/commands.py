@@ -248,6 +248,11 @@ def _print_item(item: items.Item, gone: Sequence[str]) -> None:
         print_table(("^TRY#", "!NODE", "?TOKEN#", "!OUTCOME", "WHEN", "REASON~"), rows)
 
 
+def _describe_save(save: dict[str, Any]) -> str:
+    unit = "byte" if save["bytes"] == 1 else "bytes"
+    return f"{save['bytes']:,} {unit}, stored {ago(save['saved_at'])}"
+
+
 def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     """The item's fields, the most useful first. ``attempts`` replaces ``attempt`` and ``max_attempts``."""
     first = {name: item[name] for name in ("work_id", "work_type", "state")}
@@ -264,8 +269,9 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
         omitted.add("on_dependency_failure")
     for name, value in item.items():
         if name == "checkpoint":
-            unit = "byte" if value["bytes"] == 1 else "bytes"
-            yield name, f"{value['bytes']:,} {unit}, stored {ago(value['saved_at'])}"
+            yield name, _describe_save(value)
+            if "output" in value:
+                yield "saved_output", _describe_save(value["output"])
         elif name == "rerun_of":
             yield name, value["work_id"] + (", from its checkpoint if it had one" if value["resume"] else "")
         elif name == "partial_artifacts":

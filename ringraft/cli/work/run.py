@@ -201,7 +201,7 @@ async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Pat
     from ringraft.client import artifacts
 
     with local_errors(), transfer_bar("downloading") as progress:
-        saved = await artifacts.download(queue.client, artifacts.plan(found, to, by_item=job.is_array), to, progress)
+        saved = await artifacts.download_items(queue.client, found, to, progress, by_item=job.is_array)
     if unfinished := artifacts.unfinished(found, saved):
         echo_err(f"warning: {artifacts.unfinished_note(unfinished)}")
     echo_err(f"{plural(len(saved), 'file')} in {to}")

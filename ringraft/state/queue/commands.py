@@ -177,7 +177,7 @@ class Release(Op):
 
 @command("save_checkpoint", since=6)
 class SaveCheckpoint(Op):
-    """Record a checkpoint or the last progress of an item's newest grant. Result: ``{status: saved}``."""
+    """Record a checkpoint or the last progress of an item's newest grant. Result: ``{status, has_checkpoint}``."""
 
     work_id: str
     token: int
@@ -195,6 +195,9 @@ class SaveCheckpoint(Op):
     written_ms: Annotated[int, Since(7, is_hint=True)] = 0
     is_last: Annotated[bool, Since(7, is_hint=True)] = False
     partial_artifacts: Annotated[bytes | None, Since(7)] = None
+    output_files: Annotated[tuple[bytes, ...], Since(13)] = ()
+    """The files of a ``SavedOutput``. If empty, or if the item has no checkpoint, the stored one is unchanged."""
+    output_bytes: Annotated[int, Since(13)] = 0
 
 
 @command("cancel", is_keyed=True)

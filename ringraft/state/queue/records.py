@@ -315,6 +315,17 @@ class Save(NamedTuple):
     """In a gang: whether the program wrote it after SIGTERM."""
 
 
+class SavedOutput(NamedTuple):
+    """What all attempts of a job have written to their output directories, as of its newest save."""
+
+    token: int
+    serial: int
+    files: tuple[bytes, ...]
+    """The listing and its packs, which ``base/saved_output.py`` describes."""
+    size_bytes: int
+    wall_ms: int
+
+
 class Checkpoint(NamedTuple):
     """The newest stored checkpoint of an item. Checkpoints are ordered by ``token`` and ``serial``."""
 
@@ -327,6 +338,7 @@ class Checkpoint(NamedTuple):
     wall_ms: int
     saves: Annotated[tuple[Save, ...], Since(7)] = ()
     """The last two saves of each rank, by rank and newest first. The other fields repeat the first of them."""
+    output: Annotated[SavedOutput | None, Since(13)] = None
 
     @property
     def kept(self) -> tuple[Save, ...]:
@@ -334,8 +346,13 @@ class Checkpoint(NamedTuple):
         return self.saves or (Save(0, self.token, self.serial, self.files, self.size_bytes, self.wall_ms, 0, False),)
 
     @property
-    def kept_files(self) -> tuple[bytes, ...]:
+    def state_files(self) -> tuple[bytes, ...]:
+        """The files that an attempt may resume from."""
         return tuple(dict.fromkeys(sha256 for save in self.kept for sha256 in save.files))
+
+    @property
+    def kept_files(self) -> tuple[bytes, ...]:
+        return self.state_files + (() if self.output is None else self.output.files)
 
 
 class Item(Compact, frozen=True):

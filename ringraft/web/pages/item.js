@@ -239,6 +239,7 @@ function detailsCard(item, attempts, invocation) {
       ["Finished", time(item.finished_at)],
       ["Not before", item.state === "PENDING" && time(item.not_before)],
       ["Checkpoint", item.checkpoint && bytes(item.checkpoint.bytes)],
+      ["Saved output", item.checkpoint?.output && bytes(item.checkpoint.output.bytes)],
       ["Game", item.game && `${item.game.name}, version ${item.game.version}`],
       ["Campaign", item.campaign && h("a", { href: href("campaigns") }, item.campaign)],
       ["Author", item.author],

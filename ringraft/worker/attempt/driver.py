@@ -58,6 +58,7 @@ from ringraft.worker.files.checkpoint_choice import without_diverged
 from ringraft.worker.files.checkpoints import Checkpoints
 from ringraft.worker.files.directories import Directories, Spares
 from ringraft.worker.files.item_directories import ItemDirectories
+from ringraft.worker.files.job_output import JobOutput, is_job, keep_with_earlier
 from ringraft.worker.files.partial_artifacts import keep_partial
 from ringraft.worker.files.scratch import has_entries, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
@@ -186,6 +187,7 @@ class Attempt:
         self._waiting: Waiting | None = None
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
+        self._output: JobOutput | None = None
         self._given = Given()
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
@@ -460,8 +462,11 @@ class Attempt:
         directories = Directories(services.spares if self._is_short and self._context.user is None else None)
         directory = await services.item_directories.take(self.work_id, self.token, directories)
         self._context = replace(self._context, checkpoint=directory, directories=directories)
+        if executor.collect and is_job(item) and not (item.get("gang") or {}).get("rank"):
+            self._output = JobOutput(services.staging, self._context.sources, note)
+        user, flush_metrics = self._context.user, self._capture.flush_metrics
         self._checkpoints = Checkpoints(
-            item, directory, self._context.user, services.staging, services.cluster, note, self._capture.flush_metrics
+            item, directory, user, services.staging, services.cluster, note, flush_metrics, self._output
         )
         self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
@@ -622,7 +627,7 @@ class Attempt:
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
         if not has_artifacts and context.collects and ending.artifacts is None:
             ending = replace(ending, artifacts=[])
-        has_artifacts = has_artifacts or self._trainer_state is not None
+        has_artifacts = has_artifacts or self._trainer_state is not None or self._has_earlier_files
         has_checkpoint = was_signalled and checkpoints.has_files()
         # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
         slot_until = Phase.STORING if ending.artifacts else Phase.RUNNING
@@ -679,6 +684,10 @@ class Attempt:
                 "/work/renew", {"node_id": self._item["lease"]["node_id"], "leases": leases}
             )
 
+    @property
+    def _has_earlier_files(self) -> bool:
+        return self._output is not None and self._output.has_earlier_files
+
     async def _store(self) -> Outcome | None:
         assert self._process is not None
         staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
@@ -687,8 +696,13 @@ class Attempt:
             if self._trainer_state is not None:
                 saved = await self._services.trainer_states.save(self._trainer_state, self.token, sources.uid)
                 body["trainer_state"], state_files = saved.field, saved.new_files
-            await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
-            stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
+            finished = Finished(**self._redactor.report(body))
+            await asyncio.to_thread(note_finished, self.directory, finished, has_earlier_files=self._has_earlier_files)
+            listed, cluster, note = body.get("artifacts"), self._services.cluster, self._log.note
+            if self._has_earlier_files:
+                stored = await keep_with_earlier(self.work_id, self.token, listed, sources, staging, cluster, note)
+            else:
+                stored = await staging.keep(listed, sources, note)
         except (StoreError, OSError) as error:
             return await self._fail_to_store(error)
         self._completion, self._files = body | {"artifacts": stored.artifacts}, (*stored.files, *state_files)
@@ -721,9 +735,10 @@ class Attempt:
             progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
             await self._checkpoints.save_last(fatal)
         stop, is_first = self.state.stop, not (self._item.get("gang") or {}).get("rank")
-        # An item that only moves to another worker will write its files there, and games are simply played again.
         is_moving = self.state.is_draining or (stop is not None and (stop.release or "preempted" in stop.reason))
-        if is_first and not is_moving and not (self.is_selfplay and stop is not None):
+        # An item that only moves has saved its output, or will write it again. Games are simply played again.
+        needs_files = not is_moving or self._checkpoints.lacks_output
+        if is_first and needs_files and not (self.is_selfplay and stop is not None):
             await self._keep_partial()
         await self._checkpoints.finish(progress)
 

@@ -12,6 +12,7 @@ from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.files.item_directories import checkpoint_path
+from ringraft.worker.files.job_output import keep_with_earlier
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.staging import storage_failure
 from ringraft.worker.process.run_files import Leftover, clear_leftovers
@@ -28,7 +29,7 @@ async def end_leftovers(services: Services, retry_s: float) -> None:
     for leftover in leftovers:
         try:
             artifacts = await _store_artifacts(leftover, services, retry_s)
-        except (StoreError, TransferFailed) as error:
+        except (StoreError, TransferFailed, OSError) as error:
             await reports.put("fail", leftover.work_id, leftover.token, storage_failure(error))
         else:
             body = replace(leftover.finished, artifacts=artifacts).body()
@@ -44,7 +45,13 @@ async def _store_artifacts(leftover: Leftover, services: Services, retry_s: floa
     context = replace(context, checkpoint=checkpoint_path(services.runs_dir, leftover.work_id))
     if not context.output.is_dir():
         context = replace(context, output=services.output_dir)
-    kept = await services.staging.keep(leftover.finished.artifacts, context.sources, logger.info)
+    listed, sources = leftover.finished.artifacts, context.sources
+    if leftover.has_earlier_files:
+        kept = await keep_with_earlier(
+            leftover.work_id, leftover.token, listed, sources, services.staging, services.cluster, logger.info
+        )
+    else:
+        kept = await services.staging.keep(listed, sources, logger.info)
     state_files = (leftover.finished.trainer_state or {}).get("files", ())
     while True:
         try:

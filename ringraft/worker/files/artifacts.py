@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import secrets
 import stat
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
+from ringraft.base.saved_output import result_names
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
 from ringraft.games.manifest import data_matcher
 from ringraft.state.training.results import PLAYED_BY, VIEWER_FILE
@@ -83,9 +85,12 @@ class Found:
             self.notes.append(f"not stored: {error}")
 
 
-def find_artifacts(listed: list[Any], sources: Sources, *, is_partial: bool = False) -> Found:
+def find_artifacts(
+    listed: list[Any], sources: Sources, earlier: Sequence[Artifact] = (), *, is_partial: bool = False
+) -> Found:
     """Find the artifacts that the result lists, and the files collected from the output directory.
 
+    ``earlier`` are the files of the attempts that this one has resumed, oldest first and with their hashes.
     If the list ``is_partial``, a file that cannot be stored is left out. Blocks on the disk. Raises StoreError.
     """
     found = Found(is_partial=is_partial)
@@ -104,11 +109,35 @@ def find_artifacts(listed: list[Any], sources: Sources, *, is_partial: bool = Fa
             found.artifacts = _with_data_marked(found.artifacts, sources)
         if sources.collect and not is_partial and os.path.lexists(sources.run / MARKS_FILE):
             found.artifacts = _with_marks(found.artifacts, sources)
+        if earlier:
+            found.artifacts += _named_beside(found.artifacts, earlier, sources.uid)
         if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
     except OSError as error:
         raise NoSuchFile(str(error)) from error
     return found
+
+
+def collected_files(sources: Sources) -> Found:
+    """Find the files of the output directory that can be stored, and pack none of them. Blocks on the disk."""
+    found = Found(is_partial=True)
+    with found.excusing():
+        found.artifacts.extend(_walk(sources.output, "", sources, found))
+    return found
+
+
+def _named_beside(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid: int | None) -> list[Artifact]:
+    """Return the earlier files under their names in the result, without those that were written again unchanged."""
+    by_version = {(artifact.entry["name"], artifact.entry["sha256"]): artifact for artifact in earlier}
+    versions, earlier_names = list(by_version), {name for name, _ in by_version}
+    for artifact in newest:
+        if artifact.path is not None and artifact.entry["name"] in earlier_names:
+            with open_plain(artifact.path, uid) as file:
+                version = artifact.entry["name"], hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
+            versions.append(version)
+            by_version.pop(version, None)
+    names = result_names(versions)
+    return [replace(artifact, entry={"name": names[version]}) for version, artifact in by_version.items()]
 
 
 def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artifact]:

@@ -12,6 +12,9 @@ is found. Its logs then do not count, and it may change while it is packed. A ga
 store different steps.
 
 Each member of a gang stores the files that it wrote itself, and restores those of all members.
+
+A job's output (``job_output.py``) is packed after its checkpoint, and one request records both. So no attempt resumes
+from a step whose output is missing. Output that follows the newest checkpoint is recorded alone.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import asyncio
 import contextlib
 import heapq
 import logging
+import math
 import os
 import signal
 import stat
@@ -34,7 +38,7 @@ import psutil
 from ringraft.base.setup_wait import CHECKPOINT_WAIT
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
-from ringraft.data.store import StoreError
+from ringraft.data.store import NoSuchFile, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbered, state_files
 from ringraft.worker.files.checkpoint_files import (
@@ -42,13 +46,15 @@ from ringraft.worker.files.checkpoint_files import (
     TEMPORARY_SUFFIXES,
     BadCheckpoint,
     Changed,
+    Entry,
     Packed,
     Packer,
     Tree,
     scan,
     unpack,
 )
-from ringraft.worker.files.scratch import in_thread, remove_tree
+from ringraft.worker.files.job_output import JobOutput
+from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.staging import Staging, Wait, named_files
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
@@ -63,6 +69,8 @@ ROUNDS_PER_HALVING: Final = 8
 HALVINGS_MAX: Final = 5
 PATIENCES_NOTED: Final = 4
 """The item says why its checkpoint is not stored after this many times ``PATIENCE``."""
+WRITE_PATIENCE: Final = 5
+"""A save waits this many times ``QUIET_S`` for the program to close a file of its output."""
 REQUEST_S: Final = 10.0
 HOLD_S: Final = 15.0
 """Each hold request keeps a stopped item from being claimed for this long.
@@ -92,6 +100,7 @@ class Checkpoints:
         cluster: Cluster,
         note: Callable[[str], None],
         flush_metrics: Callable[[], Awaitable[None]],
+        output: JobOutput | None = None,
     ) -> None:
         self._item = item
         self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
@@ -113,7 +122,7 @@ class Checkpoints:
 
         The next save may reuse only its files (see ``data.checkpoints``).
         """
-        self._packed_serial = 0
+        self._is_packed_recorded = True
         self._recorded: Tree = {}
         self._delivered: set[str] = set()
         self._pid: Callable[[], int | None] = lambda: None
@@ -123,6 +132,20 @@ class Checkpoints:
         self._at_sigterm: tuple[Tree, list[str]] | None = None
         """The directory, and its files that were open for writing, when the program got SIGTERM."""
         self._noted: str | None = None
+        self._has_checkpoint = item.get("checkpoint") is not None
+        self._output = output
+        self._can_store_output = False
+        """Whether the voters are known to be new enough."""
+        self._recorded_output: list[str] = []
+        self._open_output: set[str] = set()
+        """The files of the output that were open for writing at the last look."""
+        self._cut_after_ns: float = math.inf
+        """A file of the output that has changed since then may be half written."""
+
+    @property
+    def lacks_output(self) -> bool:
+        """Whether a job's next attempt may resume from a checkpoint with which no output is stored."""
+        return self._output is not None and self._has_checkpoint and not self._recorded_output
 
     async def restore(self) -> None:
         """Unpack the item's checkpoint, if any, into its directory. Raises TransferFailed, StoreError, OSError.
@@ -135,6 +158,12 @@ class Checkpoints:
         choice = choose(self._item)
         files = [name for save in choice.saves.values() for name in save["files"]]
         missing = await self._staging.fetch(files, self._note)
+        if self._output is not None:
+            try:
+                await self._output.restore(self._item)
+            except NoSuchFile as error:
+                missing["output"] = str(error)
+            self._recorded_output = self._output.files
         if missing and self._item["attempt"] + 1 < self._item.get("max_attempts", 1):
             raise TransferFailed(f"the checkpoint cannot be fetched: {next(iter(missing.values()))}")
         if missing:
@@ -201,7 +230,8 @@ class Checkpoints:
     async def _save_periodically(self, every_s: float) -> None:
         while True:
             try:
-                await self._save_in_a_pause()
+                if not await self._save_in_a_pause():
+                    await self._save_output(is_periodic=True)
             except (BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
                 self._warn(str(error), is_waiting=True)
             else:
@@ -210,8 +240,8 @@ class Checkpoints:
                     self._note("ringraft: the checkpoint is up to date again")
             await asyncio.sleep(self._pause_s(every_s))
 
-    async def _save_in_a_pause(self) -> None:
-        """Wait until the checkpoint directory has stopped changing, and store it if it has anything new."""
+    async def _save_in_a_pause(self) -> bool:
+        """Wait until the checkpoint directory has stopped changing, and store it. False if it has nothing new."""
         before, replaced_before = await asyncio.to_thread(self._scan), None
         patience_s, began_s, late_rounds = PATIENCE * QUIET_S, time.monotonic(), 0
         noted_s = began_s
@@ -227,18 +257,23 @@ class Checkpoints:
             is_single = len(changed) == 1 and changed[0] in tree and changed[0] in before
             replaced = changed[0] if is_single and tree[changed[0]].inode != before[changed[0]].inode else None
             if not writing and (not changed or (replaced is not None and replaced == replaced_before)):
+                if self._has_only_started(tree):
+                    return False
                 with contextlib.suppress(Changed):
-                    if not self._has_only_started(tree):
-                        await self._save(tree, is_periodic=True, may_change=is_late)
-                    return
+                    await self._save(tree, is_periodic=True, may_change=is_late)
+                    return True
             before, replaced_before = tree, replaced or (replaced_before if changed == [replaced_before] else None)
             if time.monotonic() - noted_s >= PATIENCES_NOTED * patience_s:
                 noted_s = time.monotonic()
                 self._warn(_why_restless(writing, changed), is_waiting=True)
+        return False
 
     def _inspect(self) -> tuple[Tree, list[str]]:
-        writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
+        writing = self._open_in(self._directory)
         return self._scan(), writing
+
+    def _open_in(self, directory: Path) -> list[str]:
+        return [] if (pid := self._pid()) is None else open_for_writing(pid, directory)
 
     def has_files(self) -> bool:
         """Whether the checkpoint directory has any entry."""
@@ -255,6 +290,8 @@ class Checkpoints:
         if self.has_files():
             with contextlib.suppress(BadCheckpoint, OSError):
                 self._at_sigterm = self._inspect()
+            if self._output is not None:
+                self._open_output = set(self._open_in(self._output.directory))
 
     def cancel_periodic(self) -> None:
         for running in (self._timer, self._saving):
@@ -284,12 +321,18 @@ class Checkpoints:
             self._holding.cancel()
 
     async def save_last(self, fatal_signal: int | None) -> None:
-        """Store the checkpoint directory of a stopped or failed program."""
+        """Store the checkpoint directory and the output of a stopped or failed program."""
+        ended_ns = time.time_ns()
         self.cancel_periodic()
         if self._saving is not None:
             await asyncio.wait({self._saving})
+        if fatal_signal is None:
+            self._open_output.clear()
+        was_warned = fatal_signal == signal.SIGTERM and self._at_sigterm is not None
+        self._cut_after_ns = math.inf if fatal_signal is None or was_warned else ended_ns - QUIET_S * 1e9
         if self.has_files():
-            await self._save_last(fatal_signal)
+            await self._try_last(lambda: self._save_unless_torn(fatal_signal, ended_ns))
+        await self._try_last(self._save_output)
 
     async def finish(self, progress: Any) -> None:
         """Store the last progress unless that is None, and let the item be granted again."""
@@ -322,16 +365,18 @@ class Checkpoints:
             renewal = {"node_id": self._item["lease"]["node_id"], "leases": leases}
             await self._cluster.post("/work/renew", renewal, deadline_s=REQUEST_S)
 
-    async def _save_last(self, fatal_signal: int | None) -> None:
-        ended_ns = time.time_ns()
+    async def _save_unless_torn(self, fatal_signal: int | None, ended_ns: int) -> None:
+        tree = await asyncio.to_thread(self._scan)
+        if not tree or tree == self._recorded or (self._at_sigterm is None and self._has_only_started(tree)):
+            return
+        if (reason := self._why_torn(tree, fatal_signal, ended_ns)) is not None:
+            raise BadCheckpoint(f"it may be incomplete, because {reason}")
+        await self._save(tree)
+
+    async def _try_last(self, save: Callable[[], Awaitable[None]]) -> None:
         for tries_left in reversed(range(FINAL_TRIES)):
             try:
-                tree = await asyncio.to_thread(self._scan)
-                if not tree or tree == self._recorded or (self._at_sigterm is None and self._has_only_started(tree)):
-                    return
-                if (reason := self._why_torn(tree, fatal_signal, ended_ns)) is not None:
-                    raise BadCheckpoint(f"it may be incomplete, because {reason}")
-                return await self._save(tree)
+                return await save()
             except (Changed, BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
                 is_transient = isinstance(error, Changed | TransferFailed | ClientError) and not isinstance(
                     error, ApiError
@@ -358,8 +403,7 @@ class Checkpoints:
 
     async def _save(self, tree: Tree, *, is_periodic: bool = False, may_change: bool = False) -> None:
         if self._packed is None or self._packed.tree != tree:
-            self._serial += 1
-            origin, cancelled = Origin(self._item["work_id"], self._lease["token"], self._serial), threading.Event()
+            origin, cancelled = self._next_origin(), threading.Event()
             uid = None if self._user is None else self._user.uid
             packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled, borrowed=self._borrowed)
             pack = packer.pack_changing if may_change else packer.pack
@@ -367,25 +411,92 @@ class Checkpoints:
                 self._packed = await asyncio.to_thread(pack, tree, self._packed)
             finally:
                 cancelled.set()
-            self._packed_serial = origin.serial
-        files = self._packed.files
-        self._delivered.intersection_update(files)
-        await self._staging.send([name for name in files if name not in self._delivered])
-        self._delivered.update(files)
+            self._is_packed_recorded = False
+        output = await self._pack_output(is_periodic=is_periodic)
+        await self._deliver()
         size = self._packed.size_bytes
-        saved = {"serial": self._packed_serial, "files": files, "bytes": size}
+        saved = {"serial": self._serial, "files": self._packed.files, "bytes": size}
         if is_periodic:
             # No later attempt repeats the steps before this checkpoint. The last save cannot afford the wait.
             await self._flush_metrics()
         try:
-            await self._post({"checkpoint": saved | self._circumstances(tree)})
+            await self._post({"checkpoint": saved | self._circumstances(tree), **output})
         except ApiError as error:
-            if error.code != "unknown_field":
+            if error.code != "unknown_field" or output:
                 raise
             await self._post({"checkpoint": saved})  # To a voter of the previous release.
-        self._recorded = tree
+        self._recorded, self._recorded_output = tree, self._output_files
+        self._has_checkpoint = self._is_packed_recorded = True
         self._restored_state, self._has_skipped_newest = {}, False
         logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
+
+    async def _save_output(self, *, is_periodic: bool = False) -> None:
+        """Store what the program has written since the newest checkpoint, such as the model of that step."""
+        if self._output is None:
+            return
+        if not self._has_checkpoint and self._item.get("gang") and has_entries(self._output.directory):
+            await self._ask_voters()  # Another rank may have saved.
+        if not self._has_checkpoint:
+            return
+        output = await self._pack_output(is_periodic=is_periodic)
+        if self._output_files == self._recorded_output:
+            return
+        if not self._is_packed_recorded:
+            self._packed = None  # This newer save makes its files garbage.
+        await self._deliver()
+        await self._post(output)
+        self._recorded_output = self._output_files
+
+    async def _pack_output(self, *, is_periodic: bool) -> dict[str, Any]:
+        """Pack the job's output, and return its part of the request. That is empty if there is none to record."""
+        output = self._output
+        if output is None or not (output.files or has_entries(output.directory)):
+            return {}
+        if not self._can_store_output:
+            await self._ask_voters()
+        if not self._can_store_output:
+            return {}
+        if is_periodic:
+            await self._wait_for_writes(output.directory)
+        await output.pack(self._next_origin(), self._may_be_cut)
+        if not output.files:
+            return {}
+        return {"output": {"serial": self._serial, "files": output.files, "bytes": output.size_bytes}}
+
+    async def _ask_voters(self) -> None:
+        answer = await self._post({})
+        self._can_store_output = "has_checkpoint" in answer
+        self._has_checkpoint = answer.get("has_checkpoint", self._has_checkpoint)
+
+    async def _wait_for_writes(self, directory: Path) -> None:
+        """Let the program finish the files that it is writing. Those that were open last time too are logs."""
+        writing = await asyncio.to_thread(self._open_in, directory)
+        awaited = set(_without_logs(writing)) - self._open_output
+        for _ in range(WRITE_PATIENCE):
+            if awaited.isdisjoint(writing):
+                break
+            await asyncio.sleep(QUIET_S)
+            writing = await asyncio.to_thread(self._open_in, directory)
+        self._open_output, self._cut_after_ns = set(writing), time.time_ns() - QUIET_S * 1e9 / 2
+
+    def _may_be_cut(self, name: str, entry: Entry) -> bool:
+        return name in self._open_output or entry.changed_ns > self._cut_after_ns
+
+    @property
+    def _output_files(self) -> list[str]:
+        return [] if self._output is None else self._output.files
+
+    def _next_origin(self) -> Origin:
+        self._serial += 1
+        return Origin(self._item["work_id"], self._lease["token"], self._serial)
+
+    async def _deliver(self) -> None:
+        """Send the newest save's files to the voters, except those that they have."""
+        files = [*(() if self._packed is None else self._packed.files), *self._output_files]
+        inherited = () if self._output is None else self._output.inherited_files
+        self._delivered.intersection_update(files)
+        await self._staging.send([name for name in files if name not in self._delivered and name not in inherited])
+        self._delivered.update(files)
 
     def _circumstances(self, tree: Tree) -> dict[str, Any]:
         """What a later attempt needs to know in order to choose among the saves."""
@@ -396,9 +507,9 @@ class Checkpoints:
             found["is_last"] = self._at_sigterm is not None and tree != self._at_sigterm[0]
         return found
 
-    async def _post(self, body: Mapping[str, Any]) -> None:
+    async def _post(self, body: Mapping[str, Any]) -> Any:
         # The request is idempotent. With an idempotency key, the client retries after a lost response.
-        await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
+        return await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
 
     def _warn(self, reason: str, *, is_waiting: bool = False) -> None:
         """With ``is_waiting``, the running item shows the reason, until the next note."""

@@ -6,21 +6,20 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
+from ringraft.base.saved_output import EARLIER, listing_hash
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.artifacts import Sources, find_artifacts
 from ringraft.worker.files.checkpoints import FINAL_TRIES, REQUEST_S, RETRY_S, SAVE_PATH
+from ringraft.worker.files.job_output import is_job
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 logger = logging.getLogger(__name__)
-
-EARLIER: Final = "earlier/"
-"""The prefix of an earlier attempt's file, if a later attempt has left a smaller one of the same name."""
 
 Entry = Mapping[str, Any]
 
@@ -63,7 +62,9 @@ async def _stored(listed: list[Any], sources: Sources, staging: Staging, note: C
 
 
 async def _record(item: Mapping[str, Any], entries: list[Entry], staging: Staging, cluster: Cluster) -> None:
-    artifacts = merged(entries, item.get("partial_artifacts") or [])
+    # Without a saved output, this list is all that the job's result gets from these attempts.
+    has_resumed = is_job(item) and bool(item.get("checkpoint")) and listing_hash(item) is None
+    artifacts = merged(entries, item.get("partial_artifacts") or [], has_resumed=has_resumed)
     body = {"work_id": item["work_id"], "token": item["lease"]["token"], "partial_artifacts": artifacts}
     for tries_left in reversed(range(FINAL_TRIES)):
         try:
@@ -76,14 +77,23 @@ async def _record(item: Mapping[str, Any], entries: list[Entry], staging: Stagin
         await asyncio.sleep(RETRY_S)
 
 
-def merged(entries: list[Entry], earlier: list[Entry]) -> list[Entry]:
-    """Add the largest files of earlier attempts that fit, because this attempt may have failed sooner than they did."""
+def merged(entries: list[Entry], earlier: list[Entry], *, has_resumed: bool) -> list[Entry]:
+    """Add the largest files of earlier attempts that fit, because this attempt may have failed sooner than they did.
+
+    An attempt that started from nothing has repeated their work, so its file replaces a smaller one of the same name.
+    """
     by_name = {entry["name"]: entry for entry in entries}
+    earlier_names = {entry["name"] for entry in earlier}
     room = PAYLOAD_BYTES_MAX - len(json.dumps(entries))
     for entry in sorted(earlier, key=lambda entry: -entry["bytes"]):
-        if (same := by_name.get(entry["name"])) is not None and same["bytes"] >= entry["bytes"]:
-            continue
-        kept = entry if same is None else {**entry, "name": EARLIER + entry["name"]}
-        if kept["name"] not in by_name and (room := room - len(json.dumps(kept))) >= 0:
-            by_name[kept["name"]] = kept
+        name = entry["name"]
+        if (same := by_name.get(name)) is not None:
+            if same["sha256"] == entry["sha256"] or (not has_resumed and same["bytes"] >= entry["bytes"]):
+                continue
+            name = EARLIER + name
+            while has_resumed and name in earlier_names:
+                name = EARLIER + name
+        kept = {**entry, "name": name}
+        if name not in by_name and (room := room - len(json.dumps(kept))) >= 0:
+            by_name[name] = kept
     return list(by_name.values())

@@ -15,7 +15,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
 from ringraft.data.transfer import StoreUnavailable, TransferFailed
-from ringraft.worker.files.artifacts import BadArtifacts, Sources, find_artifacts
+from ringraft.worker.files.artifacts import Artifact, BadArtifacts, Sources, find_artifacts
 from ringraft.worker.files.output_cleanup import mark
 from ringraft.worker.files.shared_inputs import SHARED_BYTES_MIN
 from ringraft.worker.files.workdir import copy_file
@@ -219,14 +219,16 @@ class Staging:
                     if isinstance(outcome, BaseException):
                         raise outcome
 
-    async def keep(self, listed: Any, sources: Sources, note: Callable[[str], None]) -> StoredArtifacts:
+    async def keep(
+        self, listed: Any, sources: Sources, note: Callable[[str], None], earlier: Sequence[Artifact] = ()
+    ) -> StoredArtifacts:
         """Copy an attempt's artifacts into this node's content store. Raises StoreError, naming the file."""
         if not isinstance(listed, list):
             if not sources.collect:
                 return StoredArtifacts(listed)
             if listed is not None:
                 raise BadArtifacts("artifacts in the result is not a list; list the files, or leave it out")
-        found = await asyncio.to_thread(find_artifacts, listed or [], sources)
+        found = await asyncio.to_thread(find_artifacts, listed or [], sources, earlier)
         for line in found.notes:
             note(line)
         entries, files = [], []

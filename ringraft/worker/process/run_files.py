@@ -48,6 +48,8 @@ logger = logging.getLogger(__name__)
 PROCESS_FILE: Final = "process.json"
 FINISHED_FILE: Final = "finished.json"
 """Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
+RESUMED_FILE: Final = "resumed"
+"""Marks such a success if the files of earlier attempts are among its artifacts."""
 FILE_BYTES_MAX: Final = 1_000_000
 """The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
@@ -270,6 +272,8 @@ class Leftover:
     token: int
     finished: Finished
     directory: Path
+    has_earlier_files: bool = False
+    """Whether earlier attempts have saved files that belong to the result."""
 
 
 def boot_id() -> str:
@@ -280,9 +284,11 @@ def boot_id() -> str:
         return str(round(psutil.boot_time()))
 
 
-def note_finished(directory: Path, finished: Finished) -> None:
+def note_finished(directory: Path, finished: Finished, *, has_earlier_files: bool = False) -> None:
     """Record a success, so that a restarted worker stores the artifacts instead of running the item again."""
     with contextlib.suppress(OSError):
+        if has_earlier_files:
+            write_new(directory / RESUMED_FILE, "")
         write_new(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
 
 
@@ -318,7 +324,7 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
         if isinstance(result, Finished) and not noted and item.get("work_type") == divergence.TRAINING_TYPE:
             result = None if divergence.fault(result.result, directory / METRICS_FILE, owner(directory)) else result
         if isinstance(result, Finished):
-            found.append(Leftover(work_id, int(token), result, directory))
+            found.append(Leftover(work_id, int(token), result, directory, os.path.lexists(directory / RESUMED_FILE)))
         else:
             remove_tree(directory)
     return found

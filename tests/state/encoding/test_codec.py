@@ -278,6 +278,7 @@ EVERY_OP_SINCE_12 = (
     ops.GrantSuccessor("a", 4096, "w1", "b"),
 )
 """The commands that version 12 introduced or gave a new field."""
+EVERY_OP_SINCE_13 = (ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -295,7 +296,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
     every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8 + EVERY_OP_SINCE_9 + EVERY_OP_SINCE_10 + EVERY_OP_SINCE_11
-    every += EVERY_OP_SINCE_12
+    every += EVERY_OP_SINCE_12 + EVERY_OP_SINCE_13
     assert {type(op) for op in every} == set(OPS.values())
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
     assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)

@@ -5,9 +5,11 @@ import pytest
 
 from ringraft.problems.work import restarting_items
 from ringraft.state import commands as ops
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS
 from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS, preemptible
+from ringraft.state.queue.decide.restarts import resume_point
 from ringraft.state.queue.storage.item_codec import item_from_list, pack_item
 from tests.state.support import Queue, code, new_item
 from tests.wording import Naming
@@ -181,3 +183,32 @@ def test_an_item_whose_next_release_could_fail_it_is_not_preempted():
     for count in range(10):
         token = restart(queue, token, 0)
         assert bool(preemptible([queue.machine.tables.item("a")])) == (count < 9)
+
+
+def save_output(token, serial):
+    return ops.SaveCheckpoint("a", token, serial, output_files=(bytes([100 + serial]) * 32,), output_bytes=serial)
+
+
+def test_the_newest_output_stays_with_the_checkpoint_and_is_no_progress():
+    queue, token = running()
+    assert not queue.done(save_output(token, 1))["has_checkpoint"]
+    queue.done(save(token, 2))
+    point = resume_point(queue.machine.tables.item("a"))
+    queue.done(save_output(token, 5))
+    for delayed in (save_output(token, 4), save(token, 3)):
+        queue.done(delayed)
+    item = queue.machine.tables.item("a")
+    assert resume_point(item) == point
+    assert item.checkpoint.kept_files == (bytes([2]) * 32, bytes([105]) * 32)
+    assert StateMachine.restore(queue.machine.snapshot()).tables.item("a") == item
+    queue.done(save(token, 6))
+    assert queue.item("a")["checkpoint"]["output"]["bytes"] == 5
+
+
+def test_a_resumed_rerun_gets_the_files_of_an_item_that_saved_no_output():
+    queue, token = running()
+    queue.done(save(token, partial_artifacts=msgpack.packb([{"name": "model.pt"}])))
+    queue.done(ops.Fail("a", token, "x", retryable=False))
+    queue.done(ops.Add(new_item("b", rerun_of="a", resumes=True)))
+    queue.done(ops.Add(new_item("c", rerun_of="a")))
+    assert [queue.item(name).get("partial_artifacts") for name in "bc"] == [[{"name": "model.pt"}], None]

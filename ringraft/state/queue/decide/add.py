@@ -25,6 +25,7 @@ from ringraft.state.model import (
     WorkState,
 )
 from ringraft.state.queue import commands as ops
+from ringraft.state.queue.decide.checkpoint import OUTPUT_SINCE
 from ringraft.state.queue.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.queue.decide.retries import avoiding
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
@@ -215,7 +216,10 @@ class NewItems:
         elif (earlier.spec.new.work_type, earlier.spec.new.group) != (new.work_type, new.group):
             faults.append(("invalid_field", pointer, f"{new.rerun_of} has another work type or group: give the same"))
         elif new.resumes and earlier.state is not COMPLETED:
-            item = self.items[item.spec.id] = item._replace(checkpoint=earlier.checkpoint, progress=earlier.progress)
+            item = item._replace(checkpoint=earlier.checkpoint, progress=earlier.progress)
+            if self._tables.version >= OUTPUT_SINCE and earlier.checkpoint and earlier.checkpoint.output is None:
+                item = item._replace(partial_artifacts=earlier.partial_artifacts)
+            self.items[item.spec.id] = item
         return item
 
     def _generate_id(self, position: int) -> str:

@@ -10,13 +10,15 @@ from __future__ import annotations
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decision import Decision, EntryContext, decides
-from ringraft.state.queue.records import Checkpoint, Item, Save
+from ringraft.state.queue.records import Checkpoint, Item, Save, SavedOutput
 from ringraft.state.queue.scheduling.policy import backoff_ms
 from ringraft.state.queue.tables import QueueTables
 
 CHECKPOINT_FILES_MAX = 256
 SAVES_SINCE = 7
 """Since this version each member of a gang saves, and the save before the newest is kept."""
+OUTPUT_SINCE = 13
+"""Since this version a job's output is stored with its checkpoint."""
 RENEWALS_PER_LEASE = 3
 SAVE_DELAY_MS = 5_000
 """Delay before a stopped item is granted again, in which its worker may ask for more time to save a checkpoint."""
@@ -43,15 +45,21 @@ def save(tables: QueueTables, op: ops.SaveCheckpoint, at: EntryContext) -> Decis
     if op.holder is not None and op.holder.lower() != node_id.lower():
         return Rejected("forbidden", f"the lease of {op.work_id} is held by {node_id}, not by {op.holder}")
     size = max(len(op.progress or b""), len(op.partial_artifacts or b""))
-    if size > limits.payload_bytes_max or len(op.files) > CHECKPOINT_FILES_MAX:
+    if size > limits.payload_bytes_max or max(len(op.files), len(op.output_files)) > CHECKPOINT_FILES_MAX:
         message = (
             f"a checkpoint may have at most {CHECKPOINT_FILES_MAX} files, "
             f"and a progress report or a list of artifacts at most {limits.payload_bytes_max} bytes"
         )
         return Rejected("too_large", message)
-    if op.files:
+    output = None if item.checkpoint is None else item.checkpoint.output
+    # The files of a delayed request may have been deleted since a later one was recorded.
+    is_late = output is not None and output.token == op.token and op.serial <= output.serial
+    if op.files and not is_late:
         new = Save(rank, op.token, op.serial, op.files, op.size_bytes, at.wall_ms, op.written_ms, op.is_last)
         item = item._replace(checkpoint=_with_save(tables, item.checkpoint, new, op.replaces_newest))
+    if op.output_files and item.checkpoint is not None and not rank and not is_late:
+        output = SavedOutput(op.token, op.serial, op.output_files, op.output_bytes, at.wall_ms)
+        item = item._replace(checkpoint=item.checkpoint._replace(output=output))
     if op.partial_artifacts is not None and not rank:
         item = item._replace(partial_artifacts=op.partial_artifacts)
     if op.progress is not None and not rank:
@@ -61,7 +69,10 @@ def save(tables: QueueTables, op: ops.SaveCheckpoint, at: EntryContext) -> Decis
     elif op.hold_ms is not None and item.wake_log_ms is not None and not _may_have_savers(tables, item):
         delay_ms = backoff_ms(limits, item.attempt, at.index, item.spec.id) if grant.verdict in BACKED_OFF else 1
         item = delayed(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
-    return Decision(Done({"status": "saved"}), {item.spec.id: item})
+    answer: dict[str, object] = {"status": "saved"}
+    if tables.version >= OUTPUT_SINCE:
+        answer["has_checkpoint"] = item.checkpoint is not None
+    return Decision(Done(answer), {item.spec.id: item})
 
 
 def _with_save(
@@ -74,7 +85,8 @@ def _with_save(
     previous = own[-1:] if replaces_newest else own[:1]
     saves = sorted((new, *previous, *(one for one in kept if one.rank != new.rank)), key=lambda one: one.rank)
     first, listed = saves[0], tuple(saves) if tables.version >= SAVES_SINCE else ()
-    return Checkpoint(first.token, first.serial, first.files, first.size_bytes, first.wall_ms, listed)
+    output = None if checkpoint is None else checkpoint.output
+    return Checkpoint(first.token, first.serial, first.files, first.size_bytes, first.wall_ms, listed, output)
 
 
 def _may_have_savers(tables: QueueTables, item: Item) -> bool:

@@ -63,7 +63,9 @@ def _incarnation(tables: QueueTables, node_id: str) -> int:
 
 
 def _saved_wall_ms(item: Item) -> int | None:
-    return None if item.checkpoint is None else item.checkpoint.wall_ms
+    if (checkpoint := item.checkpoint) is None:
+        return None
+    return max(checkpoint.wall_ms, 0 if checkpoint.output is None else checkpoint.output.wall_ms)
 
 
 def grant_copies(

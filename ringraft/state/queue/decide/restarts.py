@@ -26,7 +26,7 @@ ADVICE = "let it save checkpoints, or give it machines that last longer, such as
 
 def resume_point(item: Item) -> bytes:
     """A hash of what the item's next attempt would resume from; empty if it would start from nothing."""
-    stored = () if item.checkpoint is None else item.checkpoint.kept_files
+    stored = () if item.checkpoint is None else item.checkpoint.state_files
     named = item.progress if unpacked_map(item.progress).get("files") else None
     return hashlib.sha256(b"".join(stored) + (named or b"")).digest()[:8] if stored or named else b""
 

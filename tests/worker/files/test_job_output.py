@@ -1,0 +1,114 @@
+"""What a worker does with the output of earlier attempts, with real programs and a fake cluster."""
+
+import asyncio
+import tarfile
+
+import pytest
+
+from ringraft.data.store import Store
+from ringraft.worker.attempt import driver
+from ringraft.worker.files import checkpoints
+from tests.waiting import until
+from tests.worker.kit import Config, FakeTransfer
+
+PRELUDE = "d=$RINGRAFT_CHECKPOINT_DIR; cd $RINGRAFT_OUTPUT_DIR; "
+WAIT = "; echo ready; while :; do sleep 0.05; done"
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Store(tmp_path / "data" / "files", free_bytes_min=0)
+
+
+@pytest.fixture
+def start(make, cluster, monkeypatch):
+    monkeypatch.setattr(checkpoints, "QUIET_S", 0.1)
+    cluster.add("a", "job", grace_s=60)
+
+    async def start_worker(script, transfer=None, **settings):
+        executors = {"job": {"command": ["sh", "-c", PRELUDE + script], "collect": True}}
+        worker = make(Config(executors, **settings), transfer=transfer)
+        await worker.start()
+        return worker
+
+    return start_worker
+
+
+async def interrupt(worker, cluster):
+    await until(lambda: cluster.state("a") == "RUNNING")
+    await until(lambda: "ready" in worker.log_path("a").read_text())
+    await worker.stop()
+
+
+async def result(cluster, store):
+    [report] = await until(lambda: cluster.reports["complete"])
+    return {entry["name"]: store.path(entry["sha256"]).read_text() for entry in report["artifacts"]}
+
+
+async def test_a_model_written_after_the_last_checkpoint_is_kept(start, cluster, store):
+    first = await start("echo 1 >$d/step; trap 'echo best >best.pt; exit 143' TERM" + WAIT, checkpoint_s=0.05)
+    await until(lambda: "checkpoint" in cluster.items["a"])
+    await interrupt(first, cluster)
+    await start("true")
+    assert await result(cluster, store) == {"best.pt": "best\n"}
+
+
+async def test_a_job_that_starts_from_nothing_has_only_its_own_files(start, cluster, store):
+    await interrupt(await start("echo 1 >games-1" + WAIT), cluster)
+    await start("echo 2 >games-2")
+    assert await result(cluster, store) == {"games-2": "2\n"}
+
+
+async def test_files_that_count_as_games_come_from_one_attempt(start, cluster, store):
+    cluster.items["a"]["campaign"] = "games"
+    await interrupt(await start("echo 1 >games-1; echo 1 >$d/step" + WAIT), cluster)
+    await start("echo 2 >games-2")
+    assert await result(cluster, store) == {"games-2": "2\n"}
+
+
+@pytest.mark.parametrize("old_attempts", [1, 3])
+async def test_a_stopped_job_keeps_its_output_during_an_upgrade(start, cluster, store, old_attempts):
+    for number in range(3):
+        cluster.stores_output = number >= old_attempts
+        await interrupt(await start(f"echo {number} >log; echo {number} >$d/step" + WAIT), cluster)
+    await start("echo 3 >log")
+    expected = {"earlier/log": "0\n", "earlier/2/log": "1\n", "earlier/3/log": "2\n", "log": "3\n"}
+    assert await result(cluster, store) == expected
+
+
+async def test_more_files_than_an_item_lists_are_all_in_the_result(start, cluster, store, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.files.artifacts.PAYLOAD_BYTES_MAX", 1000)
+    await interrupt(await start("for n in $(seq 1 30); do echo a >$n; done; echo 1 >$d/step" + WAIT), cluster)
+    await start("for n in $(seq 30 50); do echo b >$n; done")
+    [report] = await until(lambda: cluster.reports["complete"])
+    *listed, archive = report["artifacts"]
+    with tarfile.open(store.path(archive["sha256"])) as packed:
+        names = [*packed.getnames(), *(entry["name"] for entry in listed)]
+    assert sorted(names) == sorted([*map(str, range(1, 51)), "earlier/30"])
+
+
+async def test_a_job_does_not_complete_without_its_earlier_output(start, cluster, store):
+    await interrupt(await start("echo 1 >best.pt; echo 1 >$d/step" + WAIT), cluster)
+    store.remove(cluster.items["a"]["checkpoint"]["output"]["files"][1])
+    transfer = FakeTransfer()
+    transfer.is_failing = True
+    await start("true", transfer)
+    [report] = await until(lambda: cluster.reports["fail"])
+    assert "output of earlier attempts" in report["error"] and report["retryable"]
+
+
+async def test_a_worker_that_dies_after_the_program_reports_the_earlier_output(start, cluster, store, monkeypatch):
+    await interrupt(await start("echo 1 >first; echo 1 >$d/step" + WAIT), cluster)
+    has_died = asyncio.Event()
+
+    async def die(*_):
+        cluster.is_draining = True
+        has_died.set()
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr(driver, "keep_with_earlier", die)
+    second = await start("echo 2 >second")
+    await until(has_died.is_set)
+    await second.stop()
+    await start("false")
+    assert await result(cluster, store) == {"first": "1\n", "second": "2\n"}
