@@ -339,6 +339,7 @@ class FileReplicator(Duty):
             ],
             "faults": list(reversed(catalog.faults)),
             "store": None if self.objects is None else self.objects.status(),
+            "file_bytes_max": self._settings.file_bytes_max,
         }
 
     def _awaits_check(self) -> bool:

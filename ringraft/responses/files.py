@@ -108,6 +108,7 @@ class FileFault(TypedDict):
 
 
 class Replication(TypedDict):
+    file_bytes_max: int
     is_settled: bool
     files: int
     files_max: int
@@ -130,6 +131,7 @@ class SyncStatus(Replication):
 
 class StoreStatus(TypedDict):
     store: Store | None
+    file_bytes_max: int
 
 
 class StoredFile(File):

@@ -60,7 +60,10 @@ def _writer(call: Call) -> Writer:
 
 async def status(call: Call) -> StoreStatus:
     """Return this voter's view of the store."""
-    return {"store": None if call.node.objects is None else call.node.objects.status()}
+    return {
+        "store": None if call.node.objects is None else call.node.objects.status(),
+        "file_bytes_max": call.node.settings.data.file_bytes_max,
+    }
 
 
 async def locate(call: Call) -> StoredFile:
@@ -127,7 +130,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/data/store", status, readers, "Get the status of the object store", "data",
               answers=[Answer(200, "`store` is null without `data.store`. Only the leader knows the totals and the "
-                                   "last backup.", StoreStatus)]),
+                                   "last backup. `file_bytes_max` is this voter's limit for one file.", StoreStatus)]),
         Route("GET", "/data/store/file/{sha256}", locate, readers, "Get URLs to read a file from the store", "data",
               answers=[Answer(200, "A presigned URL for each part, or none if the store lacks the file. Without "
                                    "`name`, the store's `Content-Disposition` has it. Verify what you read.",
