@@ -35,11 +35,7 @@ def pack(
     """
     files = 0
     with tarfile.open(target, "x", format=tarfile.PAX_FORMAT, pax_headers=_MARK, encoding="utf-8") as tar:
-        for count, (inside, path) in enumerate(_walk(directory, name)):
-            if count > ENTRIES_MAX or inside.count("/") > DEPTH_MAX:
-                raise BadDirectory(
-                    f"it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels; pack them into one file"
-                )
+        for inside, path in _entries(directory, name):
             member = tarfile.TarInfo(inside)
             if path.is_dir():
                 member.type, member.mode = tarfile.DIRTYPE, 0o755
@@ -53,6 +49,31 @@ def pack(
     if not files:
         raise BadDirectory("it holds no file; write the files into it")
     return files
+
+
+def packed_size(directory: Path, name: str) -> int:
+    """Return the size of the archive that ``pack`` would write, without reading. Raises BadDirectory, OSError."""
+    size_bytes = len(_START) + 2 * tarfile.BLOCKSIZE
+    for inside, path in _entries(directory, name):
+        member = tarfile.TarInfo(inside)
+        if path.is_dir():
+            member.type = tarfile.DIRTYPE
+        else:
+            member.size = path.stat().st_size
+        size_bytes += len(member.tobuf(tarfile.PAX_FORMAT, "utf-8")) + _round_up(member.size, tarfile.BLOCKSIZE)
+    return _round_up(size_bytes, tarfile.RECORDSIZE)
+
+
+def _round_up(size_bytes: int, unit_bytes: int) -> int:
+    return size_bytes + -size_bytes % unit_bytes
+
+
+def _entries(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
+    """Yield each entry's name in the archive and its path, within the limits."""
+    for count, (inside, path) in enumerate(_walk(directory, name)):
+        if count > ENTRIES_MAX or inside.count("/") > DEPTH_MAX:
+            raise BadDirectory(f"it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels; pack them into one file")
+        yield inside, path
 
 
 def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:

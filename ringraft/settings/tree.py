@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from ringraft.base.address import PORT_MAX
+from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES, LOWEST_FILE_LIMIT_BYTES
 from ringraft.settings.choices import ConsensusMode, GroupUse, LogLevel, MembershipMode, NodeRole, Profile, RelayMode
 from ringraft.settings.limits import LIMIT_OF, to_limit
 from ringraft.settings.secret import Secret
@@ -342,7 +343,7 @@ class DataSettings:
     """Settings of the content-addressed file store."""
 
     copies: Annotated[int, Range(1, 64)]
-    file_bytes_max: Annotated[int, Range(MIB, 1 << 40)]
+    file_bytes_max: Annotated[int, Range(LOWEST_FILE_LIMIT_BYTES, HIGHEST_FILE_LIMIT_BYTES)]
     free_bytes_min: Annotated[int, Range(0, 1 << 50)]
     spare_bytes: Annotated[int, Range(0, 1 << 50)]
     retention_s: Annotated[float, Range(3600, 100 * YEAR_S)]

@@ -33,3 +33,11 @@ def test_a_program_s_own_archive_is_a_file_and_one_with_wrong_paths_is_refused(t
     assert not packed_directory.is_packed(tmp_path / "own.tar")
     with pytest.raises(packed_directory.BadDirectory):
         packed_directory.unpack(tmp_path / "own.tar", tmp_path)
+
+
+@pytest.mark.parametrize("size_bytes", [0, 1, 512, 5632, 5633, 100_000])
+def test_the_size_of_an_archive_is_known_before_it_is_packed(tmp_path, size_bytes):
+    (tmp_path / "net").mkdir()
+    (tmp_path / "net" / ("é" * 100)).write_bytes(bytes(size_bytes))
+    packed_directory.pack(tmp_path / "net", "net", tmp_path / "net.tar")
+    assert packed_directory.packed_size(tmp_path / "net", "net") == (tmp_path / "net.tar").stat().st_size

@@ -5,23 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.outcomes import format_dollars
 from ringraft.cli.support.quantity import Quantity
-
-UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 def size(count: float) -> str:
     """Format a number of bytes: ``12 KiB``."""
-    return Quantity.of(_size_text(count), bytes=count)
-
-
-def _size_text(count: float) -> str:
-    for unit in UNITS[:-1]:
-        if count < 1024:
-            return f"{count:.3g} {unit}" if count < 100 else f"{count:.0f} {unit}"
-        count /= 1024
-    return f"{count:.3g} {UNITS[-1]}"
+    return Quantity.of(format_bytes(count), bytes=count)
 
 
 def traffic_text(traffic: Mapping[str, Any] | None) -> str | None:
