@@ -65,12 +65,18 @@ def reason(error: ClientError) -> str:
     return error.detail if isinstance(error, ApiError) else str(error)
 
 
+async def store_status(client: Client, address: str | None = None) -> dict[str, Any]:
+    """Return a voter's answer to ``GET /data/store``. It is empty if none came."""
+    with contextlib.suppress(ClientError):
+        status = await client.get("/data/store", deadline_s=min(ASK_S, client.timeout_s), address=address)
+        if isinstance(status, dict):
+            return status
+    return {}
+
+
 async def has_store(client: Client) -> bool:
     """Whether the cluster has a store. False also without an answer, since nodes take and serve files in any case."""
-    with contextlib.suppress(ClientError):
-        found = await client.get("/data/store", deadline_s=min(ASK_S, client.timeout_s))
-        return isinstance(found, dict) and found.get("store") is not None
-    return False
+    return (await store_status(client)).get("store") is not None
 
 
 async def report_damage(client: Client, sha256: str) -> None:
@@ -116,8 +122,8 @@ class Sending:
     fault: str | None = None
 
     @classmethod
-    def of(cls, file: BinaryIO, sender: str | None = None) -> Sending:
-        """Read an open file once. Blocks on the disk."""
+    def of(cls, file: BinaryIO, sender: str | None = None, on_read: Callable[[int], None] | None = None) -> Sending:
+        """Read an open file once, and tell ``on_read`` the size of each chunk. Blocks on the disk."""
         size, whole, md5s = os.fstat(file.fileno()).st_size, hashlib.sha256(), []
         file.seek(0)
         for left in part_sizes(size):
@@ -126,6 +132,8 @@ class Sending:
                 whole.update(chunk)
                 part.update(chunk)
                 left -= len(chunk)
+                if on_read is not None:
+                    on_read(len(chunk))
             md5s.append(part.hexdigest())
         return cls(whole.hexdigest(), size, md5s, sender)
 

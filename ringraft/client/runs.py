@@ -10,7 +10,8 @@ import secrets
 import shutil
 import stat
 import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -21,15 +22,16 @@ import msgpack
 
 from ringraft.base import approval, packed_directory, run_config
 from ringraft.base.bundle import BundleError, pack
-from ringraft.base.filenames import safe_name
+from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.dev_cluster import approval_directory
 from ringraft.client.errors import ApiError
+from ringraft.client.file_limit import check_sizes
 from ringraft.client.records import Job
-from ringraft.client.transfer import Progress, put_file
+from ringraft.client.transfer import Upload, put_file
 
 ARRAY_ITEMS_MAX: Final = 10_000
 """The most items in a job array. It equals the default of ``queue.group_items_max``, the size limit of a group."""
@@ -362,6 +364,7 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
 
     Return their hashes as the config fields ``bundle`` and ``inputs``.
     """
+    uploads = await _check_inputs(client, submission.inputs)
     files: dict[str, Any] = {}
     if submission.workdir is not None or "setup" in submission.configs[0]:
         with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
@@ -377,46 +380,50 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
             except BundleError as error:
                 raise ValueError(str(error)) from None
             submission.warnings += bundle.warnings
-            files["bundle"] = await put_file(client, archive, partial(report, "bundle"))
-    for name, path in submission.inputs.items():
-        files.setdefault("inputs", {})[name] = await _upload_input(client, name, path, partial(report, f"input {name}"))
+            files["bundle"] = await put_file(client, archive, partial(report, "bundle"), label="the bundle")
+    for name, measured in uploads.items():
+        with _input_errors(measured.path):
+            files.setdefault("inputs", {})[name] = await measured.put(client, partial(report, f"input {name}"))
     return files
 
 
-async def _upload_input(client: Client, name: str, path: Path, progress: Progress) -> str:
-    if await asyncio.to_thread(path.is_file):
-        return await put_file(client, path, progress)
-    with tempfile.TemporaryDirectory(prefix="ringraft-input-") as scratch:
-        archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
-        try:
-            await asyncio.to_thread(_check_room, path, Path(scratch))
-            await asyncio.to_thread(packed_directory.pack, path, name, archive)
-        except packed_directory.BadDirectory as error:
-            raise ValueError(f"--input {path}: {error}") from None
-        return await put_file(client, archive, progress)
+async def _check_inputs(client: Client, inputs: Mapping[str, Path]) -> dict[str, Upload]:
+    """Measure all inputs. Raises ApiError if one is too large to store, or else ValueError if one cannot be packed."""
+    uploads = {}
+    for name, path in inputs.items():
+        with _input_errors(path):
+            uploads[name] = await asyncio.to_thread(Upload.measure, path, name)
+    sizes = {f"--input {measured.path}": measured.size_bytes for measured in uploads.values()}
+    await check_sizes(client, sizes, "split it over several --input, or keep it on the workers and use its path there")
+    for measured in uploads.values():
+        if measured.directory_name is not None:
+            await asyncio.to_thread(_check_room, measured)
+    return uploads
 
 
-def _check_room(directory: Path, scratch: Path) -> None:
+@contextmanager
+def _input_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except packed_directory.BadDirectory as error:
+        raise ValueError(f"--input {path}: {error}") from None
+
+
+def _check_room(directory: Upload) -> None:
     """Raise ValueError before a directory that cannot be packed has filled the disk."""
-    entries, size = _measure(directory, packed_directory.ENTRIES_MAX)
-    if entries > packed_directory.ENTRIES_MAX:
-        raise ValueError(f"--input {directory} has more than {packed_directory.ENTRIES_MAX} files; pack it with tar")
-    if size > (free := shutil.disk_usage(scratch).free):
+    scratch = tempfile.gettempdir()
+    if directory.size_bytes > (free_bytes := shutil.disk_usage(scratch).free):
         raise ValueError(
-            f"--input {directory} has {size} bytes, and {scratch.parent} has room for {free} to pack it; "
-            "set TMPDIR to a larger disk"
+            f"--input {directory.path} has {format_bytes(directory.size_bytes)}, and {scratch} has room for "
+            f"{format_bytes(free_bytes)} to pack it; split it over several --input, or set TMPDIR to a larger disk "
+            "if the cluster's data.file_bytes_max allows one file of this size"
         )
 
 
 def _is_large(path: Path) -> bool:
-    entries, size = _measure(path, LARGE_INPUT_FILES)
-    return entries > LARGE_INPUT_FILES or size > LARGE_INPUT_BYTES
-
-
-def _measure(path: Path, entries_max: int) -> tuple[int, int]:
-    """The entries and bytes of a file or a directory, counted up to one more than ``entries_max``."""
-    entries = [path] if path.is_file() else list(islice(path.rglob("*"), entries_max + 1))
-    return len(entries), sum(one.stat().st_size for one in entries if one.is_file())
+    entries = [path] if path.is_file() else list(islice(path.rglob("*"), LARGE_INPUT_FILES + 1))
+    size_bytes = sum(entry.stat().st_size for entry in entries if entry.is_file())
+    return len(entries) > LARGE_INPUT_FILES or size_bytes > LARGE_INPUT_BYTES
 
 
 def approve(client: Client, items: list[dict[str, Any]]) -> None:

@@ -6,20 +6,25 @@ import asyncio
 import contextlib
 import fcntl
 import hashlib
+import io
 import json
 import os
 import re
 import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 from urllib.parse import urlencode
 
-from ringraft.base.filenames import HEADER, FileName, name_header
+from ringraft.base import packed_directory
+from ringraft.base.filenames import HEADER, FileName, name_header, safe_name
+from ringraft.base.scratch import scratch_directory
 from ringraft.client import presigned
 from ringraft.client.cluster import Answer, Client
 from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
+from ringraft.client.file_limit import check_size
 from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment, Pace
 from ringraft.reach.proxies import is_body_limit
 
@@ -98,23 +103,92 @@ class _Transfer:
             raise error
 
 
-def hash_file(file: BinaryIO) -> str:
-    """Return the SHA-256 of an open file. Does blocking file I/O."""
+def hash_file(file: BinaryIO, on_read: Callable[[int], None] | None = None) -> str:
+    """Return the SHA-256 of an open file, and tell ``on_read`` the size of each chunk. Does blocking file I/O."""
     file.seek(0)
     digest = hashlib.sha256()
     while chunk := file.read(1 << 20):
         digest.update(chunk)
+        if on_read is not None:
+            on_read(len(chunk))
     return digest.hexdigest()
 
 
-async def put_file(client: Client, path: Path, progress: Progress | None = None) -> str:
-    """Upload a file to the object store, or else to one node that replicates it. Returns its SHA-256."""
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A file, or a directory that is stored as one archive. Its size is known before any of it is read."""
+
+    path: Path
+    size_bytes: int
+    directory_name: str | None
+    """A directory's name inside its archive. None for a file."""
+
+    @classmethod
+    def measure(cls, path: Path, name: str) -> Upload:
+        """Raises BadDirectory, OSError. Does blocking file I/O."""
+        if path.is_dir():
+            return cls(path, packed_directory.packed_size(path, name), name)
+        return cls(path, path.stat().st_size, None)
+
+    async def put(self, client: Client, progress: Progress | None = None) -> str:
+        """Like ``put_file``, and also raises BadDirectory. Call ``check_sizes`` first, or packing may be in vain."""
+        if (name := self.directory_name) is None:
+            return await put_file(client, self.path, progress)
+        with scratch_directory() as scratch:
+            archive = scratch / safe_name(name + packed_directory.SUFFIX)
+            with client.waits.reading(f"packing {self.path}", self.size_bytes) as on_read:
+                await asyncio.to_thread(
+                    packed_directory.pack, self.path, name, archive, lambda path: _CountedFile(path, on_read)
+                )
+            return await put_file(client, archive, progress, label=str(self.path))
+
+
+class _CountedFile(io.BufferedReader):
+    """An open file that tells ``on_read`` the size of each chunk."""
+
+    def __init__(self, path: Path, on_read: Callable[[int], None]) -> None:
+        super().__init__(io.FileIO(os.fspath(path)))
+        self._on_read = on_read
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        chunk = super().read(size)
+        self._on_read(len(chunk))
+        return chunk
+
+
+async def put_file(client: Client, path: Path, progress: Progress | None = None, *, label: str = "") -> str:
+    """Upload a file to the object store, or else to one node that replicates it. Returns its SHA-256.
+
+    ``label`` stands for a temporary file's path in what the user reads.
+    """
+    label = label or str(path)
     with await asyncio.to_thread(_open_regular, path) as file:
-        before = os.fstat(file.fileno())
-        if await presigned.has_store(client):
+        status = await presigned.store_status(client)
+        await check_size(client, status, label, os.fstat(file.fileno()).st_size, "make it smaller")
+        if status.get("store") is not None:
             with contextlib.suppress(presigned.NoStore, presigned.Interrupted):
-                return await _put_in_store(client, path, file, progress)
-        sha256 = await asyncio.to_thread(hash_file, file)
+                return await _put_in_store(client, path, file, label, progress)
+        return await _put_on_node(client, path, file, label, progress)
+
+
+@contextlib.contextmanager
+def _uploading(client: Client, label: str, progress: Progress | None) -> Iterator[Progress]:
+    """Show an upload, and yield a callback that also tells the caller's ``progress``."""
+    with client.waits.show_progress(f"uploading {label}") as show:
+
+        def report(done_bytes: int, total_bytes: int) -> None:
+            show(done_bytes, total_bytes)
+            if progress is not None:
+                progress(done_bytes, total_bytes)
+
+        yield report
+
+
+async def _put_on_node(client: Client, path: Path, file: BinaryIO, label: str, progress: Progress | None) -> str:
+    before = os.fstat(file.fileno())
+    with client.waits.reading(f"hashing {label}", before.st_size) as on_read:
+        sha256 = await asyncio.to_thread(hash_file, file, on_read)
+    with _uploading(client, label, progress) as report:
         transfer, name = _Transfer(client), FileName.of(path.name)
         furthest = -1
 
@@ -124,8 +198,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
                 furthest = offset
                 transfer.record_progress()
                 transfer.investment.moved()
-            if progress is not None:
-                progress(offset, before.st_size)
+            report(offset, before.st_size)
 
         while True:
             try:
@@ -141,12 +214,14 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
                     await transfer.failed(error, same_address=code == "conflict")
 
 
-async def _put_in_store(client: Client, path: Path, file: BinaryIO, progress: Progress | None) -> str:
+async def _put_in_store(client: Client, path: Path, file: BinaryIO, label: str, progress: Progress | None) -> str:
     before = os.fstat(file.fileno())
-    sending = await asyncio.to_thread(presigned.Sending.of, file)
+    with client.waits.reading(f"hashing {label}", before.st_size) as on_read:
+        sending = await asyncio.to_thread(presigned.Sending.of, file, on_read=on_read)
     sending.name = FileName.of(path.name, renames=True)
     try:
-        await presigned.upload(client, file, sending, progress)
+        with _uploading(client, label, progress) as report:
+            await presigned.upload(client, file, sending, report)
     except ClientError:
         _check_unchanged(path, file, before)
         raise

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from asyncio import CancelledError
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
 from ringraft.client.errors import ClientError
+
+ProgressDisplay = Callable[[str], AbstractContextManager[Callable[[int, int], None]]]
+"""Shows a step such as ``hashing model.pt`` while it is entered. Any thread reports the bytes done and the total."""
 
 
 @dataclass(slots=True, eq=False)
@@ -29,6 +33,29 @@ class Waits:
 
     def __init__(self) -> None:
         self._open: dict[Wait, None] = {}
+        self.show_progress: ProgressDisplay = lambda step: nullcontext(lambda done, total: None)
+        """Commands replace this, so that every upload shows its steps."""
+
+    @contextmanager
+    def reading(self, step: str, total_bytes: int) -> Iterator[Callable[[int], None]]:
+        """Show a step in which a thread reads files, and yield what it calls with the size of each chunk.
+
+        That call raises once the block is left, so that a cancelled upload does not read on.
+        """
+        done_bytes, is_open = 0, True
+
+        def on_read(chunk_bytes: int) -> None:
+            nonlocal done_bytes
+            if not is_open:
+                raise CancelledError
+            done_bytes += chunk_bytes
+            show(min(done_bytes, total_bytes), total_bytes)
+
+        with self.show_progress(step) as show:
+            try:
+                yield on_read
+            finally:
+                is_open = False
 
     @contextmanager
     def during(self, subject: str) -> Iterator[Wait]:

@@ -48,8 +48,8 @@ async def put(target: Target, file: Path) -> None:
     from ringraft.client import Queue
 
     require_path(file)
-    with local_files(), transfer_bar(file.name) as progress:
-        sha256 = await Queue(target.client).put_file(file, progress=progress)
+    with local_files():
+        sha256 = await Queue(target.client).put_file(file)
         described = _described(sha256, file)
     await note_upload(target.client, sha256)
     render(described, printed(sha256))

@@ -40,17 +40,20 @@ class Target:
         """The client for the cluster, created at its first use. Raises CommandFailed."""
         from ssl import SSLError
 
+        from ringraft.cli.support.waiting import show_progress
         from ringraft.client import Client
 
         if self.ca_file is not None:
             require_path(self.ca_file, option="--ca-file")
         try:
-            return Client(self.addresses, token=self.token, ca_file=self.ca_file, timeout_s=self.timeout_s)
+            client = Client(self.addresses, token=self.token, ca_file=self.ca_file, timeout_s=self.timeout_s)
         except OSError as error:
             why = "it contains no certificate" if isinstance(error, SSLError) else error.strerror
             raise CommandFailed(ExitCode.USAGE, f"--ca-file {self.ca_file} cannot be used: {why}") from None
         except ValueError as error:
             raise CommandFailed(ExitCode.USAGE, str(error)) from None
+        client.waits.show_progress = show_progress
+        return client
 
     def run(self, body: Callable[[Target], Awaitable[T]]) -> T:
         """Run ``body`` in an event loop, report its long waits, and then close the client."""

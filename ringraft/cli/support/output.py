@@ -330,6 +330,15 @@ def clip(text: str, columns: int) -> str:
     return text if len(text) <= columns else text[: columns - 1] + "…"
 
 
+def can_draw_bar() -> bool:
+    """Return whether stderr is a terminal that shows no bar yet. rich replaces ``sys.stderr`` while it draws one."""
+    if not sys.stderr.isatty():
+        return False
+    from rich.file_proxy import FileProxy
+
+    return not isinstance(sys.stderr, FileProxy)
+
+
 def byte_progress() -> Progress:
     """A progress display for transfers. It is drawn on stderr, and only on a terminal."""
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from ringraft.cli.support.output import echo_err, wants_document
+from ringraft.base.byte_sizes import format_bytes
+from ringraft.cli.support.output import can_draw_bar, echo_err, transfer_bar, wants_document
 from ringraft.cli.support.reasons import readable
 from ringraft.client.errors import ApiError, needs_upgrade
 
@@ -18,14 +20,38 @@ if TYPE_CHECKING:
 NOTICE_AFTER_S: Final = 5.0
 """A wait is reported once it has lasted this long, which an election rarely does. Reports are as far apart."""
 LOOK_S: Final = 0.25
+PROGRESS_LINES_MAX: Final = 20
+"""For one step of an upload, so that a slow one does not fill a log."""
+
+
+def _may_be_parsed() -> bool:
+    """With ``--json`` a script may parse stderr, where errors are JSON too. Then only a terminal is told."""
+    return wants_document() and not sys.stderr.isatty()
+
+
+@contextmanager
+def show_progress(step: str) -> Iterator[Callable[[int, int], None]]:
+    """Show a step of an upload as a bar. Where none can be drawn, a long step prints lines."""
+    if can_draw_bar():
+        with transfer_bar(step) as bar:
+            yield bar
+        return
+    is_silent = _may_be_parsed()
+    next_line_s, next_line_bytes = time.monotonic() + NOTICE_AFTER_S, 0
+
+    def print_line(done_bytes: int, total_bytes: int) -> None:
+        nonlocal next_line_s, next_line_bytes
+        if not is_silent and done_bytes >= next_line_bytes and time.monotonic() >= next_line_s:
+            echo_err(f"{step}: {format_bytes(done_bytes)} of {format_bytes(total_bytes)}")
+            next_line_s = time.monotonic() + NOTICE_AFTER_S
+            next_line_bytes = done_bytes + total_bytes // PROGRESS_LINES_MAX
+
+    yield print_line
 
 
 async def report_waits(open_waits: Callable[[], Sequence[Wait]]) -> None:
-    """Print each long wait and its cause once, until cancelled.
-
-    With ``--json`` a script may parse stderr, where errors are JSON too. Then only a terminal is told.
-    """
-    if wants_document() and not sys.stderr.isatty():
+    """Print each long wait and its cause once, until cancelled."""
+    if _may_be_parsed():
         return
     printed: set[str] = set()
     silent_until_s = 0.0

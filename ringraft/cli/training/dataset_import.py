@@ -12,14 +12,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, BinaryIO, Final, NamedTuple
 
+from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import plural
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
-from ringraft.cli.training.model_files import put_model
+from ringraft.cli.training.model_files import measure_model, put_model
 from ringraft.client import Client
+from ringraft.client.file_limit import check_sizes
 from ringraft.client.subject import if_found
 from ringraft.client.training import Datasets, Models
 from ringraft.client.transfer import put_file
@@ -30,7 +32,16 @@ from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHAR
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.results import VIEWER_FILE
-from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packer, scan
+from ringraft.worker.files.checkpoint_files import (
+    SEPARATE_BYTES_MIN,
+    SEPARATE_FILES_MAX,
+    STATE,
+    BadCheckpoint,
+    Changed,
+    Packer,
+    Tree,
+    scan,
+)
 
 REQUEST_FILES: Final = 200
 """Files per request, and so at most the uploads that an interrupted import repeats."""
@@ -227,8 +238,10 @@ async def upload(
         raise _usage(f"this is an export of {source.variant}, not of {variant}; {fix}")
     if source.window is not None and new and not offset:
         await _refuse_the_original(client, begun["dataset"], new[0])
-    # The model and the state come before the games, which may start a training at once.
     trained = source.trained[-MODEL_HISTORY_MAX:]
+    sizes = await asyncio.to_thread(_stored_sizes, replace(source, items=new, trained=trained))
+    await check_sizes(client, sizes, "make it smaller, or leave it out")
+    # The model and the state come before the games, which may start a training at once.
     others: dict[str, Any] = {"models": [await put_model(client, one) for one in trained]}
     # A window tells the cluster that the games have been trained on.
     others["window"] = source.window if trained or source.model or source.state else None
@@ -251,6 +264,22 @@ async def upload(
         "state": others["state"] is not None,
         "warnings": warnings,
     }
+
+
+def _stored_sizes(source: Source) -> dict[str, int]:
+    """Return the size of each file that an import stores, by its label. Does blocking file I/O."""
+    sizes = {str(path): path.stat().st_size for item in source.items for path in item.files}
+    for model in filter(None, [*source.trained, source.model]):
+        sizes[str(model)] = measure_model(model).size_bytes
+    if source.state is not None:
+        # Packer stores the largest files by themselves, and the others in one archive, whose headers are not counted.
+        tree = _scan_state(source.state)
+        large = [name for name, entry in tree.items() if entry.size >= SEPARATE_BYTES_MIN]
+        separate = set(sorted(large, key=lambda name: tree[name].size)[-SEPARATE_FILES_MAX:])
+        for name in separate:
+            sizes[str(source.state / name)] = len(TRAINER_STATE.header()) + tree[name].size
+        sizes[f"the archive of --state {source.state}"] = sum(tree[name].size for name in tree.keys() - separate)
+    return sizes
 
 
 async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
@@ -288,17 +317,38 @@ def _requests(items: Sequence[Played]) -> Iterator[list[Played]]:
         yield some
 
 
+def _scan_state(directory: Path) -> Tree:
+    try:
+        return scan(directory.resolve(), STATE)
+    except BadCheckpoint as error:
+        raise CommandFailed(ExitCode.ERROR, f"--state {directory} cannot be packed: {error}") from None
+
+
+class _PackingStore(Store):
+    """A temporary store that tells ``on_chunk`` what it writes. It leaves the limit for one file to the cluster."""
+
+    def __init__(self, root: Path, on_chunk: Callable[[int], None]) -> None:
+        super().__init__(root, file_bytes_max=HIGHEST_FILE_LIMIT_BYTES, free_bytes_min=0)
+        self._on_chunk = on_chunk
+
+    def write(self, file: BinaryIO, chunk: bytes) -> None:
+        super().write(file, chunk)
+        self._on_chunk(len(chunk))
+
+
 async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
     """Pack a directory like a checkpoint, and upload its files."""
+    real, tree = await asyncio.to_thread(lambda: (directory.resolve(), _scan_state(directory)))
     with tempfile.TemporaryDirectory(prefix="ringraft-state-") as scratch:
-        store, real = Store(Path(scratch), free_bytes_min=0), await asyncio.to_thread(directory.resolve)
-        packer = Packer(store, real, TRAINER_STATE, None, threading.Event(), STATE)
         try:
-            packed = await asyncio.to_thread(lambda: packer.pack(scan(real, STATE), None))
+            with client.waits.reading(f"packing {directory}", sum(entry.size for entry in tree.values())) as on_read:
+                store = _PackingStore(Path(scratch), on_read)
+                packer = Packer(store, real, TRAINER_STATE, None, threading.Event(), STATE)
+                packed = await asyncio.to_thread(packer.pack, tree, None)
         except Changed:
             raise _usage(f"--state {directory} changed while it was read; stop the trainer first") from None
         except (BadCheckpoint, StoreError) as error:
             raise CommandFailed(ExitCode.ERROR, f"--state {directory} cannot be packed in {scratch}: {error}") from None
-        for sha256 in packed.files:
-            await put_file(client, store.path(sha256))
+        for number, sha256 in enumerate(packed.files, 1):
+            await put_file(client, store.path(sha256), label=f"part {number}/{len(packed.files)} of {directory}")
     return {"files": packed.files, "bytes": packed.size_bytes}

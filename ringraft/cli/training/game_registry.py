@@ -11,7 +11,7 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import ago, echo, echo_err, plural, render, transfer_bar
+from ringraft.cli.support.output import ago, echo, echo_err, plural, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
 from ringraft.cli.training.agents import short_agent
@@ -66,9 +66,9 @@ async def add(target: Target, directory: Path) -> None:
       ringraft game add ./nim
     """
     from ringraft.base import approval
-    from ringraft.client import Queue
     from ringraft.client.dev_cluster import approval_directory
     from ringraft.client.runs import check_may_upload_code
+    from ringraft.client.transfer import put_file
 
     require_path(directory, kind="directory")
     with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
@@ -80,8 +80,7 @@ async def add(target: Target, directory: Path) -> None:
         approved = await asyncio.to_thread(approval_directory, target.addresses)
         if approved is not None:
             approval.approve(approved, bundle.sha256)
-        with transfer_bar(game.name) as progress:
-            await Queue(target.client).put_file(archive, progress=progress)
+        await put_file(target.client, archive, label="the bundle")
         added = await _register(target.client, bundle.sha256)
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from ringraft.base import packed_directory
@@ -12,22 +14,31 @@ from ringraft.base.filenames import safe_name
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client import Client
-from ringraft.client.transfer import get_file, put_file
-from ringraft.data.store import StoreError
+from ringraft.client.file_limit import check_sizes
+from ringraft.client.transfer import Upload, get_file
 
 
 async def put_model(client: Client, path: Path) -> str:
     """Upload a model, and return its SHA-256. Raises CommandFailed, ClientError, OSError."""
-    if not await asyncio.to_thread(path.is_dir):
-        return await put_file(client, path)
-    with scratch_directory() as scratch:
-        name = safe_name((await asyncio.to_thread(path.resolve)).name) or "model"
-        archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
-        try:
-            await asyncio.to_thread(packed_directory.pack, path, name, archive)
-        except (packed_directory.BadDirectory, StoreError) as error:
-            raise CommandFailed(ExitCode.USAGE, f"the directory {path} cannot be a model: {error}") from None
-        return await put_file(client, archive)
+    model = await asyncio.to_thread(measure_model, path)
+    if model.directory_name is not None:
+        await check_sizes(client, {str(path): model.size_bytes}, "remove the files that playing does not need")
+    with _directory_errors(path):
+        return await model.put(client)
+
+
+def measure_model(path: Path) -> Upload:
+    """Raises CommandFailed, OSError. Does blocking file I/O."""
+    with _directory_errors(path):
+        return Upload.measure(path, safe_name(path.resolve().name) or "model")
+
+
+@contextmanager
+def _directory_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except packed_directory.BadDirectory as error:
+        raise CommandFailed(ExitCode.USAGE, f"the directory {path} cannot be a model: {error}") from None
 
 
 async def get_model(client: Client, sha256: str, to: Path) -> Path:

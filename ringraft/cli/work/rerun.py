@@ -16,7 +16,7 @@ from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.work.compare import full_id
 from ringraft.cli.work.scheduling import with_scheduling
-from ringraft.cli.work.submitting import local_errors, name_value_pairs, program_options, step_bars
+from ringraft.cli.work.submitting import adding_bar, local_errors, name_value_pairs, program_options
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -75,7 +75,7 @@ async def rerun(
     are_commands = all(item["work_type"] == RUN_TYPE for item in earlier)
     new_values = name_value_pairs("--set", values) if are_commands else dict(items.parse_pairs(values))
     changes = reruns.Changes(env=name_value_pairs("--env", env), values=new_values, fields=fields, **program)
-    with local_errors(), step_bars() as progress:
+    with local_errors(), adding_bar() as progress:
         added, warnings = await reruns.rerun(target.client, earlier, changes, resume=resume, progress=progress)
     warn(warnings)
     rows = [_row(new, resume) for new in added]

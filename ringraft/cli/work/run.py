@@ -34,7 +34,7 @@ from ringraft.cli.work import from_file
 from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
-from ringraft.cli.work.submitting import local_errors, name_value_pairs, program_options, step_bars
+from ringraft.cli.work.submitting import adding_bar, local_errors, name_value_pairs, program_options
 
 if TYPE_CHECKING:
     from ringraft.client import Job, Queue
@@ -114,7 +114,7 @@ async def _submit(
 ) -> Job:
     variables = name_value_pairs("--env", env)
     rows = None if each is None else from_file.read(each, commas)
-    with local_errors(), step_bars() as progress:
+    with local_errors(), adding_bar() as progress:
         try:
             return await queue.run(env=variables, each=rows, progress=progress, **program, **fields)
         except BaseException as error:

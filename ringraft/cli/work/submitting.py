@@ -1,4 +1,4 @@
-"""What ``run`` and ``work rerun`` share: the options for a program's files and variables, and the upload's output."""
+"""What ``run`` and ``work rerun`` share: the options for a program's files and variables, and their output."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import count_bar, options, transfer_bar
+from ringraft.cli.support.output import count_bar, options
 
 program_options = options(
     (
@@ -70,17 +70,17 @@ def name_value_pairs(option: str, words: Sequence[str]) -> dict[str, str]:
 
 
 @contextmanager
-def step_bars() -> Iterator[Callable[[str, int, int], None]]:
-    """Yield a progress callback that shows one bar at a time: one for each upload, then one for adding the items."""
+def adding_bar() -> Iterator[Callable[[str, int, int], None]]:
+    """Yield a progress callback that shows a bar once items are added. The uploads before that show their own."""
     from ringraft.client.runs import SUBMIT_STEP
 
-    bars: dict[str, Callable[[int, int], None]] = {}
+    bar: Callable[[int, int], None] | None = None
     with ExitStack() as shown:
 
         def progress(step: str, done: int, total: int) -> None:
-            if step not in bars:
-                shown.close()
-                bars[step] = shown.enter_context(count_bar("adding") if step == SUBMIT_STEP else transfer_bar(step))
-            bars[step](done, total)
+            nonlocal bar
+            if step == SUBMIT_STEP:
+                bar = bar or shown.enter_context(count_bar("adding"))
+                bar(done, total)
 
         yield progress
