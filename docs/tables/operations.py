@@ -74,6 +74,7 @@ _JOBS = {
     ),
 }
 _FILES = {
+    "A stored file, or an `--input` directory": "[`data.file_bytes_max`](../../how-to/files.md#large-files)",
     "A bundle": f"{size(bundle.BUNDLE_BYTES_MAX)} and {bundle.BUNDLE_FILES_MAX:,} files",
     "Bundles in a worker's cache": f"{BUNDLES_MAX}",
     "Files in an attempt's output directory": f"{artifacts.FILES_MAX:,}",
