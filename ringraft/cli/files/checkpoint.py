@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.filenames import safe_name
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support import items
@@ -47,7 +48,7 @@ async def _download(client: Client, item: items.Item, path: Path) -> Mapping[str
     work_id, checkpoint = item["work_id"], item["checkpoint"]
     await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
     with scratch_directory(path.parent) as scratch:
-        store = Store(scratch / "files", free_bytes_min=0)
+        store = Store(scratch / "files", file_bytes_max=HIGHEST_FILE_LIMIT_BYTES, free_bytes_min=0)
         for _ in range(TRIES):
             saves = _newest_of_each_rank(checkpoint)
             if await _fetch(client, store, saves, work_id):

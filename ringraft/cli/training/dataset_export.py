@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.atomic_file import write_durably
+from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err
@@ -115,7 +116,8 @@ class _Export:
     async def state(self, files: list[str]) -> bool:
         """Download and unpack the trainer's state. Returns False if no node has one of its files."""
         with scratch_directory(self._to) as scratch:
-            store, unpacked = Store(Path(scratch, "files"), free_bytes_min=0), Path(scratch, STATE)
+            store = Store(Path(scratch, "files"), file_bytes_max=HIGHEST_FILE_LIMIT_BYTES, free_bytes_min=0)
+            unpacked = Path(scratch, STATE)
             for sha256 in files:
                 if await self._get(sha256, store.path(sha256)) is None:
                     return False

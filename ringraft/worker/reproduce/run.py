@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import bundle
+from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.endings import AttemptFailure
 from ringraft.client import Client
 from ringraft.config import inherited_environment
@@ -69,7 +70,7 @@ class Reproduction:
         self._executor = executor
         self._options = options
         self.root = _new_directory(options.directory)
-        self._files = Files(Store(options.directory / STORE_DIRECTORY))
+        self._files = Files(Store(options.directory / STORE_DIRECTORY, file_bytes_max=HIGHEST_FILE_LIMIT_BYTES))
         self._files.act_as_cache()  # So a window's files are links, and take no further space.
         self._staging = Staging(self._files)
         self._recording = Recording()
